@@ -205,7 +205,7 @@ stress.power.run = IMAGES=$(IMAGES) cargo test --locked --profile sim --test sim
 # Three replicas go through ten minutes of a table lock in PostgreSQL, and of a missing standby.
 stress.stalls.run = THOROUGH=1 cargo test --locked --workspace --test postgres eight_backends -- --nocapture
 
-# Three replicas on PostgreSQL write all the time. LOSSES times, all are killed and lose their folders.
+# Three replicas on PostgreSQL write all the time. LOSSES times, all are killed and lose their directories.
 LOSSES ?= 50
 stress.losses.run = LOSSES=$(LOSSES) cargo test --locked --workspace --test postgres all_processes_vanish -- --nocapture
 
@@ -285,7 +285,7 @@ etcd/clients/run try $(DEBUG)/quorate-etcd
 endef
 
 CONSUMERS = target/etcd-consumers
-# A folder with kubeadm, kubectl and the programs of the control plane. By default, micromamba installs them.
+# A directory with kubeadm, kubectl and the programs of the control plane. By default, micromamba installs them.
 KUBERNETES_BIN ?= $(CONSUMERS)/kubernetes/bin
 define etcd.kubernetes.build
 $(DEBUG_PROGRAMS)
@@ -298,7 +298,7 @@ etcd.kubernetes.run = python3 -B etcd/consumers/try_kubernetes.py $(DEBUG)/quora
 PATRONI_PYTHON ?= /usr/bin/python3
 POSTGRES_BIN ?= $(lastword $(sort $(wildcard /usr/lib/postgresql/*/bin)))
 define etcd.patroni.build
-@test -x "$(POSTGRES_BIN)/initdb" || { echo 'install PostgreSQL, or set POSTGRES_BIN to the folder of its initdb'; exit 1; }
+@test -x "$(POSTGRES_BIN)/initdb" || { echo 'install PostgreSQL, or set POSTGRES_BIN to the directory of its initdb'; exit 1; }
 $(DEBUG_PROGRAMS)
 $(PATRONI_PYTHON) -m venv $(CONSUMERS)/patroni
 $(CONSUMERS)/patroni/bin/pip install --quiet --disable-pip-version-check --requirement etcd/consumers/requirements.txt

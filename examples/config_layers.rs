@@ -1,6 +1,6 @@
 //! A service has its settings in a file, and an operator overrides some of them while it runs.
 //!
-//! `cargo run --example config_layers` starts a group with one member in a temporary folder. figment merges the live
+//! `cargo run --example config_layers` starts a group with one member in a temporary directory. figment merges the live
 //! value over the file. The crate `config` can do the same with `Config::try_from`.
 //!
 //! What it shows: a live field wins over the file, a field that is removed returns to the file's value, and a merged
@@ -47,10 +47,10 @@ async fn start(client: &Client, file: &Figment) -> Result<(Config<Overrides>, De
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("app.toml");
+    let dir = tempfile::tempdir()?;
+    let path = dir.path().join("app.toml");
     std::fs::write(&path, "workers = 4\nqueue = 100\n")?;
-    let node = Node::builder(folder.path().join("data")).solo().await?;
+    let node = Node::builder(dir.path().join("data")).solo().await?;
     let client = node.client();
 
     // This reads the file once. The check and the map run on the client's runtime, and must not wait for a disk.

@@ -1,6 +1,6 @@
 //! An operator changes the limits of a service while it runs.
 //!
-//! `cargo run --example config_reload` runs a service alone, in a temporary folder, and also plays
+//! `cargo run --example config_reload` runs a service alone, in a temporary directory, and also plays
 //! its operator. It ends after three valid and three invalid changes.
 //!
 //! What it shows: each change reaches the service without a restart, a read of the settings does not wait, an invalid
@@ -27,11 +27,11 @@ const FALLBACK: Limits = Limits { requests_per_second: 100, burst: 20 };
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
     // A real service calls `App::from_env`, so that its deployment chooses these options.
     let mut options = NodeOptions::default();
     options.solo = true;
-    options.data_dir = Some(folder.path().into());
+    options.data_dir = Some(dir.path().into());
     App::from_options("api", options)?.run(service).await
 }
 

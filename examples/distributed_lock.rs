@@ -1,6 +1,6 @@
 //! Five workers update the same balance, one at a time.
 //!
-//! `cargo run --example distributed_lock` runs a service alone, in a temporary folder. Its workers
+//! `cargo run --example distributed_lock` runs a service alone, in a temporary directory. Its workers
 //! are tasks, and the same calls also exclude other replicas. It ends after three rounds.
 //!
 //! What it shows: no update of the balance is lost, although each worker reads it, waits, and writes it back. A worker
@@ -18,11 +18,11 @@ const ROUNDS: u64 = 3;
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
     // A real service calls `App::from_env`, so that its deployment chooses these options.
     let mut options = NodeOptions::default();
     options.solo = true;
-    options.data_dir = Some(folder.path().into());
+    options.data_dir = Some(dir.path().into());
     App::from_options("billing", options)?.run(service).await
 }
 

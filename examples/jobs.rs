@@ -1,6 +1,6 @@
 //! Three workers share a job that is due five times a second.
 //!
-//! `cargo run --example jobs` starts a group with one member in a temporary folder, and workers that connect over TCP,
+//! `cargo run --example jobs` starts a group with one member in a temporary directory, and workers that connect over TCP,
 //! as separate processes would. Each worker leaves after its second run.
 //!
 //! What it shows: each slot runs once, the job goes on when workers leave, and the group keeps a record of the runs.
@@ -17,8 +17,8 @@ const PERIOD: Duration = Duration::from_millis(200);
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     let address = node.local_address().expect("it listens").to_string();
     tokio::try_join!(worker(&address, "a"), worker(&address, "b"), worker(&address, "c"))?;
 

@@ -33,9 +33,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         None | Some("--once") => Ok(all_in_one().await?),
         Some(number @ ("1" | "2" | "3")) => {
             let address = ADDRESSES[number.parse::<usize>()? - 1];
-            let folder = std::env::temp_dir().join("quorate-leader-election").join(number);
-            println!("{address}: data in {}", folder.display());
-            Ok(one_of_three(&folder, address).await?)
+            let dir = std::env::temp_dir().join("quorate-leader-election").join(number);
+            println!("{address}: data in {}", dir.display());
+            Ok(one_of_three(&dir, address).await?)
         }
         Some(_) => {
             Err("say which of the three this is: 1, 2 or 3; or nothing, for all in one".into())
@@ -46,7 +46,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 // ---------------------------------------------------------------------------------------- one of three processes
 
 /// Runs a member of the group, which is also a candidate, until Ctrl-C.
-async fn one_of_three(folder: &Path, address: &str) -> Result<()> {
+async fn one_of_three(dir: &Path, address: &str) -> Result<()> {
     let service = async |app: App| -> Result<()> {
         println!("{address}: waits for the others");
         app.ready().await?;
@@ -55,7 +55,7 @@ async fn one_of_three(folder: &Path, address: &str) -> Result<()> {
         app.stopping().await;
         Ok(())
     };
-    member(folder, address, &ADDRESSES.map(String::from))?.stop_on_signals().run(service).await
+    member(dir, address, &ADDRESSES.map(String::from))?.stop_on_signals().run(service).await
 }
 
 /// Runs in one process at a time. If it fails, another process takes over.
@@ -83,9 +83,9 @@ async fn run_a_job(app: &App, leadership: &Leadership) -> Result<bool> {
 }
 
 /// A real service calls `App::from_env`, so that its deployment chooses these options.
-fn member(folder: &Path, address: &str, founders: &[String]) -> Result<AppBuilder> {
+fn member(dir: &Path, address: &str, founders: &[String]) -> Result<AppBuilder> {
     let mut options = NodeOptions::default();
-    options.data_dir = Some(folder.into());
+    options.data_dir = Some(dir.into());
     options.listen = Some(address.into());
     options.form = founders.into();
     Ok(App::from_options("scheduler", options)?.address(address).time_to_live(TTL))
@@ -94,8 +94,8 @@ fn member(folder: &Path, address: &str, founders: &[String]) -> Result<AppBuilde
 // --------------------------------------------------------------------------------- three members in this process
 
 async fn all_in_one() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let apps = three_members(folder.path()).await?;
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let apps = three_members(dir.path()).await?;
     let last = AtomicU64::new(0);
     try_join_all(apps.iter().map(|app| lead_once(app, &last))).await?;
     // The whole group stops here, so the sessions end first, while it has a majority.
@@ -132,12 +132,12 @@ async fn lead_once(app: &App, last: &AtomicU64) -> Result<()> {
 }
 
 /// Starts three members on free ports, and waits for their group.
-async fn three_members(folder: &Path) -> Result<Vec<App>> {
+async fn three_members(dir: &Path) -> Result<Vec<App>> {
     loop {
         let addresses = [(); 3].map(|()| free_address().expect("a port is free"));
         let mut apps = Vec::new();
         for address in &addresses {
-            let data = folder.join(address.replace(':', "-"));
+            let data = dir.join(address.replace(':', "-"));
             apps.push(member(&data, address, &addresses)?.start().await?);
         }
         if try_join_all(apps.iter().map(App::ready)).await.is_ok() {

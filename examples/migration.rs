@@ -31,12 +31,12 @@ async fn migrate(app: &App, database: &Path) -> quorate::Result<bool> {
 
 #[tokio::main]
 async fn main() -> Result<ExitCode, Box<dyn Error>> {
-    let folder = tempfile::tempdir()?;
-    let database = folder.path().join("database");
+    let dir = tempfile::tempdir()?;
+    let database = dir.path().join("database");
     std::fs::write(&database, "1")?;
     let mut options = NodeOptions::default();
     options.solo = true;
-    options.data_dir = Some(folder.path().join("quorate"));
+    options.data_dir = Some(dir.path().join("quorate"));
     let app = App::from_options("shop", options)?.start().await?;
 
     // The two calls stand for two replicas that start together.

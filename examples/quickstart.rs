@@ -33,10 +33,10 @@ const TTL: Duration = Duration::from_secs(1);
 
 fn main() -> Result {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if let [role, name, folder, own, founders @ ..] = &arguments[..]
+    if let [role, name, dir, own, founders @ ..] = &arguments[..]
         && role == "member"
     {
-        return member(name, Path::new(folder), own, founders);
+        return member(name, Path::new(dir), own, founders);
     }
     let began = Instant::now();
     let mut group = three_processes_form_a_group()?;
@@ -163,9 +163,9 @@ struct Member {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn member(name: &str, folder: &Path, own: &str, founders: &[String]) -> Result {
-    let mut commands = commands(folder);
-    let node = Node::builder(folder.join(name)).listen(own);
+async fn member(name: &str, dir: &Path, own: &str, founders: &[String]) -> Result {
+    let mut commands = commands(dir);
+    let node = Node::builder(dir.join(name)).listen(own);
     let node = match node.form(founders).await {
         Err(error) if matches!(error.reason(), Reason::BadAddress { .. }) => {
             report("ready no"); // another process has taken the port meanwhile

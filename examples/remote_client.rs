@@ -1,6 +1,6 @@
 //! A worker that is not a member of the group connects from outside, and continues when members fail.
 //!
-//! `cargo run --example remote_client` starts a group of three in a temporary folder, and a worker that knows the
+//! `cargo run --example remote_client` starts a group of three in a temporary directory, and a worker that knows the
 //! address of one member. Then it shuts down and restarts each member in turn.
 //!
 //! What it shows: no write of the worker is lost, and none happens twice, although some have to be sent again. Its
@@ -23,9 +23,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let addresses = (0..3).map(|_| free_address().expect("a port is free")).collect::<Vec<_>>();
-    let start = |at: usize| member(folder.path(), &addresses, at);
+    let start = |at: usize| member(dir.path(), &addresses, at);
     let members = futures::future::try_join3(start(0), start(1), start(2)).await?;
     let mut members = [Some(members.0), Some(members.1), Some(members.2)];
 
@@ -85,8 +85,8 @@ async fn work(client: Client, stop: Arc<AtomicBool>) -> Result<u64> {
     Ok(count)
 }
 
-async fn member(folder: &Path, addresses: &[String], at: usize) -> Result<Node> {
-    let node = Node::builder(folder.join(at.to_string()))
+async fn member(dir: &Path, addresses: &[String], at: usize) -> Result<Node> {
+    let node = Node::builder(dir.join(at.to_string()))
         .listen(&addresses[at])
         .heartbeat(HEARTBEAT)
         .form(addresses)

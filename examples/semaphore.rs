@@ -1,6 +1,6 @@
 //! Six workers share two GPUs.
 //!
-//! `cargo run --example semaphore` starts a group with one member in a temporary folder, and workers that connect over
+//! `cargo run --example semaphore` starts a group with one member in a temporary directory, and workers that connect over
 //! TCP, as separate processes would.
 //!
 //! What it shows: at most two workers render at once, and a worker with another number of permits is refused.
@@ -17,8 +17,8 @@ static RENDERING: AtomicU32 = AtomicU32::new(0);
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     let address = node.local_address().expect("it listens").to_string();
     futures::future::try_join_all((1..=6).map(|number| worker(&address, number))).await?;
 

@@ -1,6 +1,6 @@
 //! Instances of a service register, and a caller always has the current list of them.
 //!
-//! `cargo run --example service_discovery` starts a group with one member in a temporary folder, three instances of a
+//! `cargo run --example service_discovery` starts a group with one member in a temporary directory, three instances of a
 //! service, and a caller that connects over TCP. It ends after the group was shut down and started again.
 //!
 //! What it shows: the caller finds each registered instance with its description. An instance disappears from the list
@@ -32,9 +32,9 @@ const TTL: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let address = free_address().expect("a port is free");
-    let node = start(folder.path(), &address).await?;
+    let node = start(dir.path(), &address).await?;
 
     let caller = Client::connect([address.clone()]).await?;
     let mut billing = caller.discover::<Instance>("billing").await?;
@@ -71,7 +71,7 @@ async fn main() -> Result<()> {
     assert_eq!(billing.snapshot().len(), 1, "the caller keeps the old list");
     println!("the group is down, and the caller keeps its list");
 
-    let node = start(folder.path(), &address).await?;
+    let node = start(dir.path(), &address).await?;
     let (fourth, new) = instance(&address, "10.0.0.4:80", &signal).await?;
     while billing.get(new.id())?.is_none() {
         billing.changed().await?;
@@ -81,8 +81,8 @@ async fn main() -> Result<()> {
     node.shutdown().await
 }
 
-async fn start(folder: &Path, address: &str) -> Result<Node> {
-    Node::builder(folder).listen(address).heartbeat(HEARTBEAT).solo().await
+async fn start(dir: &Path, address: &str) -> Result<Node> {
+    Node::builder(dir).listen(address).heartbeat(HEARTBEAT).solo().await
 }
 
 /// Registers an instance. In production each instance is a process with a client of its own. If the session is lost,

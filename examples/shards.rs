@@ -1,6 +1,6 @@
 //! Twelve shards are spread over workers that come and go.
 //!
-//! `cargo run --example shards` starts a group with one member in a temporary folder, and workers that connect over TCP,
+//! `cargo run --example shards` starts a group with one member in a temporary directory, and workers that connect over TCP,
 //! as separate processes would.
 //!
 //! What it shows: a shard never has two owners, the shares follow the weights, only the shards of a worker that leaves
@@ -20,8 +20,8 @@ static IN_USE: [AtomicBool; SHARDS as usize] = [const { AtomicBool::new(false) }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     let address = node.local_address().expect("it listens").to_string();
     let mut owners = node.client().shard_owners("orders").await?;
     let [(stop_a, a), (stop_b, b), (stop_c, c)] = [(); 3].map(|()| oneshot::channel());

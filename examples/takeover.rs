@@ -30,8 +30,8 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 fn main() -> Result {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [role, folder, own, founders @ ..] if role == "member" => {
-            member(Path::new(folder), own, founders)
+        [role, dir, own, founders @ ..] if role == "member" => {
+            member(Path::new(dir), own, founders)
         }
         [role, own, endpoints @ ..] if role == "client" => client(own, endpoints),
         [] => measure(3),
@@ -134,15 +134,15 @@ struct Group {
     lines: (Sender<Line>, Receiver<Line>),
     /// Lines that arrived while another one was expected.
     unread: Vec<Line>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Group {
     fn start() -> Result<Self> {
         let addresses = vec![free_address()?, free_address()?, free_address()?];
-        let folder = tempfile::Builder::new().prefix("quorate-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("quorate-").tempdir()?;
         let (members, lines, unread) = (Vec::new(), channel(), Vec::new());
-        let mut group = Self { members, leader: None, addresses, lines, unread, folder };
+        let mut group = Self { members, leader: None, addresses, lines, unread, dir };
         for index in 0..3 {
             let member = group.spawn(index)?;
             group.members.push(member);
@@ -155,7 +155,7 @@ impl Group {
         let mut command = Command::new(std::env::current_exe()?);
         match self.addresses.get(index) {
             Some(own) => {
-                command.arg("member").arg(self.folder.path().join(index.to_string())).arg(own)
+                command.arg("member").arg(self.dir.path().join(index.to_string())).arg(own)
             }
             None => command.args(["client", &index.to_string()]),
         };
@@ -205,9 +205,9 @@ impl Drop for Group {
 // --------------------------------------------------------------------------------------------- a member, and a client
 
 #[tokio::main]
-async fn member(folder: &Path, own: &str, founders: &[String]) -> Result {
+async fn member(dir: &Path, own: &str, founders: &[String]) -> Result {
     until_the_end(async {
-        let node = Node::builder(folder).listen(own).form(founders).await?;
+        let node = Node::builder(dir).listen(own).form(founders).await?;
         node.ready().await?;
         let session = node.client().session(TTL).await?;
         campaign(&session, "worker", own).await

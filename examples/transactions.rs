@@ -1,6 +1,6 @@
 //! Concurrent transfers between accounts, which neither lose nor create money.
 //!
-//! `cargo run --example transactions` starts a group with one member in a temporary folder, and eight tellers that move
+//! `cargo run --example transactions` starts a group with one member in a temporary directory, and eight tellers that move
 //! random amounts, one of them over TCP. It ends after 200 transfers each.
 //!
 //! What it shows: a transfer happens completely or not at all, even if others change the same accounts. A report that
@@ -17,8 +17,8 @@ const TRANSFERS: u64 = 200;
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     open_accounts(&node.client()).await?;
 
     let address = node.local_address().expect("it listens").to_string();

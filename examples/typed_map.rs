@@ -1,6 +1,6 @@
 //! Feature flags and counters as typed values, which many programs change at the same time.
 //!
-//! `cargo run --example typed_map` starts a group with one member in a temporary folder. It ends when all counts are
+//! `cargo run --example typed_map` starts a group with one member in a temporary directory. It ends when all counts are
 //! complete.
 //!
 //! What it shows: concurrent updates of a value are not lost. Each application sees only the keys of its own namespace.
@@ -29,8 +29,8 @@ struct Visits {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let node = Node::builder(folder.path()).solo().await?;
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let node = Node::builder(dir.path()).solo().await?;
     // Each application has a namespace. Its code uses keys without the prefix.
     let (shop, blog) = (node.client().namespace("shop/"), node.client().namespace("blog/"));
 

@@ -7,11 +7,11 @@
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
+//! # let dir = tempfile::tempdir()?;
 //! use quorate::auth::{AccessRole, Credentials, Permission, Policy, User};
 //! use quorate::{Client, ErrorKind, KeyRange, Node};
 //!
-//! let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+//! let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
 //! let role = AccessRole::new("billing").allow(Permission::read_write(KeyRange::prefix("billing/")));
 //! let auth = node.client().auth();
 //! auth.apply(Policy::new().role(role).user(User::root()).user(User::new("billing").role("billing"))).await?;

@@ -50,7 +50,7 @@ named! {
         SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResumes, SnapshotResumed, SnapshotValid, SnapshotInstall,
         SnapshotLogFlushed, SnapshotPublished, SnapshotSwapped, SnapshotInstalled,
         RepairExportBegins, RepairExportsChunk, RepairLogFits, RepairTrusted, FileDrafted, FileSynced, FileRenamed,
-        EnvDrafted, EnvRenamed, FolderSynced,
+        EnvDrafted, EnvRenamed, DirectorySynced,
         // Defragmentation.
         DefragmentBegins, DefragmentCopies, DefragmentCopied, DefragmentCatchesUp, DefragmentAsks,
         DefragmentSwitches, DefragmentSynced,
@@ -113,7 +113,7 @@ named! {
         // Sessions after a restart, and after an election.
         StartEndsOtherSessions, EarlierRenewalsIgnored,
         // Members that change their addresses.
-        OldAddressIsKept, CopiedFolderIsAccepted,
+        OldAddressIsKept, CopiedDirectoryIsAccepted,
         // Replicas that found a group and replace its members.
         FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation, FoundsWithoutRecheck,
         FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
@@ -137,7 +137,7 @@ named! {
         // Faults that last.
         LeaderWithoutStoreStays, StalledMemberStays, CrashingVotersStay,
         // The acts of an operator.
-        ForeignDataCounts, LaterGroupCounts, RevertedFolderCounts, OldNonceAdmits,
+        ForeignDataCounts, LaterGroupCounts, RevertedDirectoryCounts, OldNonceAdmits,
         RestoreIgnoresClock, TailKeepsRevisions,
         // A transaction as a closure.
         RangeMissesDeletes,

@@ -1,4 +1,4 @@
-//! Runs the conformance test in a namespace of the cluster that `kubectl` uses. With a folder as
+//! Runs the conformance test in a namespace of the cluster that `kubectl` uses. With a directory as
 //! the second argument, runs [`many_changes`] instead.
 
 mod many_changes;
@@ -18,9 +18,9 @@ fn main() -> io::Result<()> {
         assert!(ended.is_ok_and(|it| it.success()), "kubectl cannot delete the {kind}");
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if let Some(folder) = std::env::args().nth(2) {
+    if let Some(dir) = std::env::args().nth(2) {
         let address = format!("kubernetes:{namespace}/large");
-        return runtime.block_on(many_changes::survive(&address, folder.as_ref(), 200)).map(drop);
+        return runtime.block_on(many_changes::survive(&address, dir.as_ref(), 200)).map(drop);
     }
     runtime.block_on(quorate_anchors::check(&anchor, delete))
 }

@@ -64,7 +64,7 @@ impl Anchor for Mortal {
 }
 
 /// Returns the length of the history that is left.
-pub async fn survive(address: &str, folder: &Path, changes: usize) -> io::Result<usize> {
+pub async fn survive(address: &str, dir: &Path, changes: usize) -> io::Result<usize> {
     let value = |version: usize| format!("{version:04}").repeat(25_000);
     let start = async |name: &str, lives: &Arc<()>| {
         let anchor = Mortal {
@@ -72,8 +72,7 @@ pub async fn survive(address: &str, folder: &Path, changes: usize) -> io::Result
             lives: Arc::downgrade(lives),
         };
         let listen = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-        let builder =
-            Node::builder(folder.join(name)).listen(listen).group_name("large").plaintext();
+        let builder = Node::builder(dir.join(name)).listen(listen).group_name("large").plaintext();
         let replica =
             builder.autopilot(Autopilot::anchor(anchor).permit(Duration::from_secs(6))).await?;
         let routes = replica.client().config_with("routes", String::new()).await?;

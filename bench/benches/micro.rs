@@ -13,8 +13,8 @@
 //! Each state has the keys `key/00000000`, `key/00000001` … with values of 256 bytes, so prefixes of different lengths
 //! select ten, a thousand or ten thousand keys. The keys that are read and written are random, from a fixed seed.
 //!
-//! The states are in the folder for temporary files, which `TMPDIR` sets. On a disk, copying pages into the page cache
-//! takes half of the time of `apply::memory`. For steadier results, use a folder in memory; `apply::durable` is
+//! The states are in the directory for temporary files, which `TMPDIR` sets. On a disk, copying pages into the page cache
+//! takes half of the time of `apply::memory`. For steadier results, use a directory in memory; `apply::durable` is
 //! meaningless there.
 //!
 //! A full run takes about half a minute. A word after `--` selects the benchmarks that contain it.
@@ -37,17 +37,17 @@ fn main() {
     divan::main();
 }
 
-/// A state and its folder, which is deleted with it.
+/// A state and its directory, which is deleted with it.
 struct Lab {
     state: State,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Lab {
     fn new(is_durable: bool) -> Self {
-        let folder = tempfile::tempdir().expect("cannot create a folder");
-        let state = State::create(folder.path(), is_durable).expect("cannot create a state");
-        Self { state, _folder: folder }
+        let dir = tempfile::tempdir().expect("cannot create a directory");
+        let state = State::create(dir.path(), is_durable).expect("cannot create a state");
+        Self { state, _dir: dir }
     }
 
     /// A state in which each key was put once, in order.

@@ -33,10 +33,9 @@ pub(crate) fn run(role: &str) -> Result {
 
 async fn serve(role: Role) -> Result {
     match role {
-        Role::Member { folder, address, founders, heartbeat_ms, history } => {
-            let node = Node::builder(folder)
-                .listen(address)
-                .heartbeat(Duration::from_millis(heartbeat_ms));
+        Role::Member { dir, address, founders, heartbeat_ms, history } => {
+            let node =
+                Node::builder(dir).listen(address).heartbeat(Duration::from_millis(heartbeat_ms));
             let node = match history {
                 Some(time) => node.keep_history(time),
                 None => node,
@@ -44,10 +43,10 @@ async fn serve(role: Role) -> Result {
             let node = node.form(founders).await?;
             run_jobs(vec![vec![Quorate(node.client())]], OwnMember::Quorate(Box::new(node))).await
         }
-        Role::Replica { folder, address, peers } => {
+        Role::Replica { dir, address, peers } => {
             let expect = peers.len();
             let list = move || std::future::ready(Ok::<_, std::io::Error>(peers.clone()));
-            let builder = Node::builder(folder).listen(address).group_name("bench");
+            let builder = Node::builder(dir).listen(address).group_name("bench");
             let replica = builder.autopilot(Autopilot::from_fn(list, expect)).await?;
             let client = replica.client();
             let _config = client.config_with("limit", 1_u64).await?;

@@ -202,8 +202,8 @@ async fn measure<T>(options: &Options, times: &Times, work: impl Future<Output =
     times.lock().expect("no writer panics with the lock").clear();
     let began = Instant::now();
     let (running, stop) = mpsc::channel();
-    let folder = options.common.data.clone();
-    let syncs = tokio::task::spawn_blocking(move || longest_sync(&folder, &stop));
+    let dir = options.common.data.clone();
+    let syncs = tokio::task::spawn_blocking(move || longest_sync(&dir, &stop));
     let done = work.await;
     drop(running);
     let both = std::mem::take(&mut *times.lock().expect("no writer panics with the lock"));
@@ -220,9 +220,9 @@ async fn measure<T>(options: &Options, times: &Times, work: impl Future<Output =
     (Phase { times: taken, seconds }, done)
 }
 
-/// Syncs a page of a new file in `folder` until `stop` closes. Returns the longest time in ms.
-fn longest_sync(folder: &Path, stop: &mpsc::Receiver<()>) -> Result<f64> {
-    let file = tempfile::tempfile_in(folder)?;
+/// Syncs a page of a new file in `dir` until `stop` closes. Returns the longest time in ms.
+fn longest_sync(dir: &Path, stop: &mpsc::Receiver<()>) -> Result<f64> {
+    let file = tempfile::tempfile_in(dir)?;
     let mut longest = Duration::ZERO;
     while stop.recv_timeout(SYNC_EVERY) == Err(RecvTimeoutError::Timeout) {
         let began = Instant::now();

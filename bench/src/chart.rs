@@ -27,11 +27,11 @@ path { stroke: currentColor }
 .page { fill: var(--page) } .embedded { color: var(--embedded) } .remote { color: var(--remote) }
 </style>";
 
-/// Writes `ratios.svg` into a folder, and returns its path. Writes nothing if the report has no ratios.
-pub(crate) fn write(report: &Report, folder: &Path) -> Result<Option<PathBuf>> {
+/// Writes `ratios.svg` into a directory, and returns its path. Writes nothing if the report has no ratios.
+pub(crate) fn write(report: &Report, dir: &Path) -> Result<Option<PathBuf>> {
     let Some(svg) = svg(report)? else { return Ok(None) };
-    let file = folder.join("ratios.svg");
-    std::fs::create_dir_all(folder)
+    let file = dir.join("ratios.svg");
+    std::fs::create_dir_all(dir)
         .and_then(|()| std::fs::write(&file, svg))
         .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
     Ok(Some(file))

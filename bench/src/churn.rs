@@ -49,7 +49,7 @@ pub(crate) struct Options {
     /// Divides all pauses and the time for which history is kept, to show growth sooner.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     speed: u32,
-    /// The folder for the files of the replicas.
+    /// The directory for the files of the replicas.
     #[arg(long, default_value = "target/bench")]
     data: PathBuf,
     /// The CSV file for the samples.
@@ -59,10 +59,10 @@ pub(crate) struct Options {
 
 pub(crate) async fn churn(options: Options) -> Result {
     fs::create_dir_all(&options.data)?;
-    let folder = tempfile::Builder::new().prefix("churn-").tempdir_in(&options.data)?;
+    let dir = tempfile::Builder::new().prefix("churn-").tempdir_in(&options.data)?;
     let mut service = Service {
         program: std::env::current_exe()?,
-        folder: folder.path(),
+        dir: dir.path(),
         speed: options.speed,
         addresses: Vec::new(),
     };
@@ -88,8 +88,8 @@ pub(crate) async fn churn(options: Options) -> Result {
 
 /// Writes the CSV file until the time is over. Returns the own memory of each replica, in MiB.
 async fn take_samples(lasting: &mut [Process], options: &Options) -> Result<Vec<Vec<f64>>> {
-    if let Some(folder) = options.csv.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(dir) = options.csv.parent() {
+        fs::create_dir_all(dir)?;
     }
     let mut csv = fs::File::create(&options.csv)?;
     let mut record = |line: &str| {
@@ -174,7 +174,7 @@ async fn take_locks(client: impl AsyncFn() -> Result<Client>, speed: u32) -> Res
 /// Starts replicas, and lists those that run.
 struct Service<'a> {
     program: PathBuf,
-    folder: &'a Path,
+    dir: &'a Path,
     speed: u32,
     /// From the oldest replica to the newest.
     addresses: Vec<String>,
@@ -185,12 +185,12 @@ impl Service<'_> {
         let address = quorate_test_kit::free_address();
         self.addresses.push(address.clone());
         // The rename keeps a replica from reading half of the list.
-        let draft = self.folder.join("peers.new");
+        let draft = self.dir.join("peers.new");
         fs::write(&draft, self.addresses.join("\n"))?;
-        fs::rename(draft, self.folder.join(PEERS))?;
+        fs::rename(draft, self.dir.join(PEERS))?;
 
         let mut command = Command::new(&self.program);
-        command.arg("churn-replica").arg(self.folder).arg(&address).arg(self.speed.to_string());
+        command.arg("churn-replica").arg(self.dir).arg(&address).arg(self.speed.to_string());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn()?;
         let answers = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
@@ -214,7 +214,7 @@ impl Service<'_> {
                 ended.map_err(|_| "a replica does not shut down")??;
             }
             self.addresses.retain(|address| *address != old.address);
-            fs::remove_dir_all(self.folder.join(&old.address))?;
+            fs::remove_dir_all(self.dir.join(&old.address))?;
         }
         Ok(())
     }
@@ -261,14 +261,14 @@ impl Process {
 
 #[derive(Args)]
 pub(crate) struct ReplicaOptions {
-    folder: PathBuf,
+    dir: PathBuf,
     address: String,
     speed: u32,
 }
 
 /// Runs a replica until stdin is closed. Answers each line on stdin with the bytes of its heap.
 pub(crate) async fn replica(options: ReplicaOptions) -> Result {
-    let ReplicaOptions { folder, address, speed } = options;
+    let ReplicaOptions { dir, address, speed } = options;
     allocations::switch(true);
     // A read of tokio's stdin would keep the process from ending after a failure.
     let (close, mut closed) = tokio::sync::oneshot::channel();
@@ -279,12 +279,12 @@ pub(crate) async fn replica(options: ReplicaOptions) -> Result {
         close.send(())
     });
 
-    let peers = folder.join(PEERS);
+    let peers = dir.join(PEERS);
     let list = move || {
         let text = tokio::fs::read_to_string(peers.clone());
         async { text.await.map(|text| text.lines().map(str::to_owned).collect()) }
     };
-    let mut builder = Node::builder(folder.join(&address)).listen(&address).group_name("churn");
+    let mut builder = Node::builder(dir.join(&address)).listen(&address).group_name("churn");
     if speed > 1 {
         builder = builder.keep_history(Duration::from_secs(3600) / speed);
     }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// Options for all groups.
 #[derive(Args)]
 pub(crate) struct Common {
-    /// The folder for the files of the groups. It must be on the disk that you want to measure.
+    /// The directory for the files of the groups. It must be on the disk that you want to measure.
     #[arg(long, default_value = "target/bench")]
     pub(crate) data: PathBuf,
     #[arg(long, default_value_t = 3)]

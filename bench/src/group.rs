@@ -35,7 +35,7 @@ pub(crate) struct Settings {
     pub(crate) members: usize,
     pub(crate) heartbeat_ms: u64,
     pub(crate) election_ms: u64,
-    /// The folder for the files of the groups.
+    /// The directory for the files of the groups.
     pub(crate) data: PathBuf,
     /// The build of `quorate-bench` that runs members and callers, if not this one.
     pub(crate) agent: Option<PathBuf>,
@@ -111,7 +111,7 @@ impl Column {
 pub(crate) struct Group {
     side: Side,
     settings: Settings,
-    folder: TempDir,
+    dir: TempDir,
     /// The ports for clients and, for etcd, for other members.
     ports: Vec<(u16, u16)>,
     members: Vec<Option<Member>>,
@@ -145,11 +145,11 @@ impl Group {
     /// Starts the members, and waits until there is a leader.
     pub(crate) async fn start(side: Side, settings: &Settings) -> Result<Self> {
         std::fs::create_dir_all(&settings.data)?;
-        let folder = tempfile::Builder::new().prefix("group-").tempdir_in(&settings.data)?;
+        let dir = tempfile::Builder::new().prefix("group-").tempdir_in(&settings.data)?;
         let mut group = Self {
             side,
             settings: settings.clone(),
-            folder,
+            dir,
             ports: (0..settings.members).map(|_| (free_port(), free_port())).collect(),
             members: Vec::new(),
             leader: 0,
@@ -171,12 +171,12 @@ impl Group {
     }
 
     fn spawn(&self, index: usize) -> Result<Member> {
-        let folder = self.folder.path().join(format!("member-{index}"));
-        std::fs::create_dir_all(&folder)?;
+        let dir = self.dir.path().join(format!("member-{index}"));
+        std::fs::create_dir_all(&dir)?;
         match self.side {
             Side::Quorate if self.settings.has_replicas => {
                 let role =
-                    Role::Replica { folder, address: self.address(index), peers: self.addresses() };
+                    Role::Replica { dir, address: self.address(index), peers: self.addresses() };
                 Ok(Member::Agent(Agent::spawn(&self.settings, &role)?))
             }
             Side::Quorate => {
@@ -186,7 +186,7 @@ impl Group {
                 Ok(Member::Agent(Agent::spawn(
                     &self.settings,
                     &Role::Member {
-                        folder,
+                        dir,
                         address,
                         founders,
                         heartbeat_ms,
@@ -202,7 +202,7 @@ impl Group {
                     self.ports.iter().copied().unzip();
                 let start = etcd::Start {
                     index,
-                    folder: &folder,
+                    dir: &dir,
                     peer_ports: &peer_ports,
                     client_ports: &client_ports,
                     heartbeat_ms: self.settings.heartbeat_ms,
@@ -466,14 +466,14 @@ impl Group {
 
     /// The bytes that were written to the disk of the members so far, by all processes of the machine.
     pub(crate) fn disk_written_bytes(&self) -> Result<u64> {
-        proc::disk_written_bytes(self.folder.path())
+        proc::disk_written_bytes(self.dir.path())
     }
 
     /// The average disk space of the files of a member.
     pub(crate) fn file_bytes(&self) -> u64 {
         use std::os::unix::fs::MetadataExt;
-        fn of(folder: &std::path::Path) -> u64 {
-            let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+        fn of(dir: &std::path::Path) -> u64 {
+            let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
             entries
                 .map(|entry| match entry.metadata() {
                     Ok(data) if data.is_dir() => of(&entry.path()),
@@ -482,7 +482,7 @@ impl Group {
                 })
                 .sum()
         }
-        of(self.folder.path()) / self.members.len() as u64
+        of(self.dir.path()) / self.members.len() as u64
     }
 
     pub(crate) fn side(&self) -> Side {

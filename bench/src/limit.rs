@@ -37,16 +37,16 @@ const APPENDED_BYTES_MAX: u64 = 64 << 20;
 const MESSAGE_BYTES: usize = 64;
 const COPY_BYTES: usize = 64 << 20;
 
-/// Measures all limits, with the disk of `folder`. Takes less than 2 seconds if `quick` is set, otherwise less than 10.
-pub(crate) fn measure(folder: &Path, quick: bool) -> Result<Limits> {
+/// Measures all limits, with the disk of `dir`. Takes less than 2 seconds if `quick` is set, otherwise less than 10.
+pub(crate) fn measure(dir: &Path, quick: bool) -> Result<Limits> {
     let time = Duration::from_millis(if quick { 350 } else { 2000 });
-    let syncs = sync_in_place(folder, time)?;
+    let syncs = sync_in_place(dir, time)?;
     let trips = loopback(time)?;
     let copies = copy(time);
     Ok(Limits {
         fdatasync_p50_us: percentile(&syncs, 0.5),
         fdatasync_p99_us: percentile(&syncs, 0.99),
-        batched_records_per_second: append_batches(folder, time)?,
+        batched_records_per_second: append_batches(dir, time)?,
         loopback_p50_us: percentile(&trips, 0.5),
         copy_bytes_per_second: COPY_BYTES as f64 / (percentile(&copies, 0.5) / 1e6),
     })
@@ -60,8 +60,8 @@ pub(crate) fn print(limits: &Limits) {
     }
 }
 
-/// Describes the machine, and the file system of `folder`. Unknown values are empty or 0.
-pub(crate) fn machine(folder: &Path) -> Machine {
+/// Describes the machine, and the file system of `dir`. Unknown values are empty or 0.
+pub(crate) fn machine(dir: &Path) -> Machine {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     Machine {
         cpu: field(&read("/proc/cpuinfo"), "model name").unwrap_or(std::env::consts::ARCH).into(),
@@ -70,16 +70,16 @@ pub(crate) fn machine(folder: &Path) -> Machine {
             .and_then(|value| value.strip_suffix(" kB")?.parse::<u64>().ok())
             .map_or(0, |kib| kib * 1024),
         kernel: read("/proc/sys/kernel/osrelease").trim().into(),
-        file_system: fs::canonicalize(folder)
+        file_system: fs::canonicalize(dir)
             .ok()
-            .and_then(|folder| file_system(&read("/proc/self/mountinfo"), &folder))
+            .and_then(|dir| file_system(&read("/proc/self/mountinfo"), &dir))
             .unwrap_or_default(),
     }
 }
 
 /// Times single writes in place, each with an `fdatasync`, in microseconds and in increasing order.
-fn sync_in_place(folder: &Path, time: Duration) -> Result<Vec<f64>> {
-    let mut file = tempfile::tempfile_in(folder)?;
+fn sync_in_place(dir: &Path, time: Duration) -> Result<Vec<f64>> {
+    let mut file = tempfile::tempfile_in(dir)?;
     // Write the whole file first: the first write to a reserved block also changes metadata, which would be synced too.
     for _ in 0..FILE_PAGES {
         file.write_all(&[1; PAGE_BYTES])?;
@@ -95,8 +95,8 @@ fn sync_in_place(folder: &Path, time: Duration) -> Result<Vec<f64>> {
 }
 
 /// Appends batches of 256 records with one `fdatasync` each. Returns the records per second.
-fn append_batches(folder: &Path, time: Duration) -> Result<f64> {
-    let file = tempfile::tempfile_in(folder)?;
+fn append_batches(dir: &Path, time: Duration) -> Result<f64> {
+    let file = tempfile::tempfile_in(dir)?;
     let batch = [2; RECORD_BYTES * BATCH_RECORDS];
     let (mut end, mut batches, mut spent) = (0, 0, Duration::ZERO);
     let began = Instant::now();
@@ -204,10 +204,10 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     })
 }
 
-/// The type of the file system that contains a folder, from the text of `mountinfo`.
+/// The type of the file system that contains a directory, from the text of `mountinfo`.
 ///
 /// The device number would be simpler, but on btrfs and overlays `stat` returns a different one.
-fn file_system(mounts: &str, folder: &Path) -> Option<String> {
+fn file_system(mounts: &str, dir: &Path) -> Option<String> {
     mounts
         .lines()
         .filter_map(|line| {
@@ -215,7 +215,7 @@ fn file_system(mounts: &str, folder: &Path) -> Option<String> {
             let (before, after) = line.split_once(" - ")?;
             let point = unescape(before.split(' ').nth(4)?);
             let depth = Path::new(&point).components().count();
-            folder.starts_with(&point).then_some((depth, after.split(' ').next()?))
+            dir.starts_with(&point).then_some((depth, after.split(' ').next()?))
         })
         // If several mounts have the same path, the last one hides the others.
         .max_by_key(|(depth, _)| *depth)
@@ -234,9 +234,9 @@ mod tests {
 
     #[test]
     fn the_limits_are_measured_within_their_time() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let began = Instant::now();
-        let limits = measure(folder.path(), true).unwrap();
+        let limits = measure(dir.path(), true).unwrap();
         // A generous limit, because a busy disk may take long to allocate the file.
         assert!(began.elapsed() < Duration::from_secs(20));
         for (name, value) in [
@@ -249,7 +249,7 @@ mod tests {
         }
         assert!(limits.fdatasync_p50_us <= limits.fdatasync_p99_us);
         assert!(
-            fs::read_dir(folder.path()).unwrap().next().is_none(),
+            fs::read_dir(dir.path()).unwrap().next().is_none(),
             "the measurement has left a file"
         );
         print(&limits);
@@ -258,8 +258,8 @@ mod tests {
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "it reads /proc")]
     fn the_machine_is_described() {
-        let folder = tempfile::tempdir().unwrap();
-        let machine = machine(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let machine = machine(dir.path());
         println!("{machine:?}");
         assert!(machine.cores > 0 && machine.memory_bytes > 0);
         assert!(!machine.cpu.is_empty() && !machine.kernel.is_empty());
@@ -273,7 +273,7 @@ mod tests {
             2 1 0:5 / /data rw shared:1 - xfs /dev/sdb rw\n\
             3 1 0:6 / /data rw - btrfs /dev/sdc rw\n\
             4 1 0:7 / /with\\040space rw - tmpfs none rw\n";
-        let of = |folder: &str| file_system(mounts, Path::new(folder));
+        let of = |dir: &str| file_system(mounts, Path::new(dir));
         assert_eq!(of("/home"), Some("ext4".into()));
         assert_eq!(of("/data/group"), Some("btrfs".into()));
         assert_eq!(of("/database"), Some("ext4".into()));

@@ -35,7 +35,7 @@ const ADVISORY: [&str; 2] = ["SELECT pg_advisory_lock($1)", "SELECT pg_advisory_
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The folder for the files of all sides. Under root, the user nobody must be able to enter it.
+    /// The directory for the files of all sides. Under root, the user nobody must be able to enter it.
     #[arg(long, default_value = "target/bench")]
     data: PathBuf,
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
@@ -199,7 +199,7 @@ impl Replicas {
     /// The replicas run `program`, or else this one. Without an anchor they get a list of peers.
     pub(crate) async fn start(
         program: Option<&Path>,
-        folder: &Path,
+        dir: &Path,
         anchor: Option<&str>,
     ) -> Result<Self> {
         let program = program.map_or_else(std::env::current_exe, |path| Ok(path.to_owned()))?;
@@ -217,7 +217,7 @@ impl Replicas {
                     .env(group.0, &group.1)
                     .env("QUORATE_SECRET", &secret)
                     .env("QUORATE_LISTEN", &addresses[index])
-                    .env("QUORATE_DATA_DIR", folder.join(format!("replica-{index}")))
+                    .env("QUORATE_DATA_DIR", dir.join(format!("replica-{index}")))
             })
         };
         let mut children = (0..REPLICAS).map(spawn).collect::<Result<Vec<_>>>()?;
@@ -257,7 +257,7 @@ const KINDS: [&str; 5] = [
 
 pub(crate) async fn locks(options: Options) -> Result {
     std::fs::create_dir_all(&options.data)?;
-    let folder = tempfile::tempdir_in(&options.data)?;
+    let dir = tempfile::tempdir_in(&options.data)?;
     let mut anchor = Postgres::durable_in(&options.data).await;
     let mut alone = Postgres::durable_in(&options.data).await;
     let mut primary = Postgres::durable_in(&options.data).await;
@@ -267,7 +267,7 @@ pub(crate) async fn locks(options: Options) -> Result {
     // Otherwise the kernel would write the new databases to the disk during the rounds.
     #[cfg(target_os = "linux")]
     rustix::fs::syncfs(std::fs::File::open(&options.data)?)?;
-    let mut replicas = Replicas::start(None, folder.path(), Some(&anchor.url())).await?;
+    let mut replicas = Replicas::start(None, dir.path(), Some(&anchor.url())).await?;
     println!("PostgreSQL {}", alone.value("SHOW server_version"));
     for (callers, names) in [(1, 1), (64, 64), (16, 1)] {
         let load = AppLoad { callers, names, run_ms: options.run_ms, puts: false };

@@ -100,7 +100,7 @@ enum Command {
         /// As Markdown.
         #[arg(long)]
         markdown: bool,
-        /// Also write the chart of the ratios, `ratios.svg`, into this folder.
+        /// Also write the chart of the ratios, `ratios.svg`, into this directory.
         #[arg(long)]
         plots: Option<PathBuf>,
     },
@@ -148,7 +148,7 @@ struct Compare {
     /// The file for the report.
     #[arg(long, default_value = "target/bench/report.json")]
     json: PathBuf,
-    /// The folder for the chart of the ratios, `ratios.svg`.
+    /// The directory for the chart of the ratios, `ratios.svg`.
     #[arg(long, default_value = "target/bench/plots")]
     plots: PathBuf,
 }
@@ -280,16 +280,16 @@ async fn compare(options: Compare) -> Result {
     };
     print!("{}", table::text(&report)?);
     limit::print(&report.limits);
-    if let Some(folder) = options.json.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(dir) = options.json.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     std::fs::write(&options.json, serde_json::to_vec_pretty(&report)?)?;
     eprintln!("the report is in {}", options.json.display());
     draw(&report, &options.plots)
 }
 
-fn draw(report: &Report, folder: &Path) -> Result {
-    match chart::write(report, folder)? {
+fn draw(report: &Report, dir: &Path) -> Result {
+    match chart::write(report, dir)? {
         Some(file) => eprintln!("the chart is in {}", file.display()),
         None => eprintln!("there is no chart: ratios need etcd as a peer, and two rounds or more"),
     }
@@ -353,7 +353,7 @@ fn read(path: &PathBuf) -> Result<Report> {
 fn show(path: &PathBuf, markdown: bool, plots: Option<&Path>) -> Result {
     let report = read(path)?;
     print!("{}", if markdown { table::markdown(&report)? } else { table::text(&report)? });
-    plots.map_or(Ok(()), |folder| draw(&report, folder))
+    plots.map_or(Ok(()), |dir| draw(&report, dir))
 }
 
 fn agree(one: &PathBuf, other: &PathBuf) -> Result {

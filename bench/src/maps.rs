@@ -74,9 +74,9 @@ struct Filled {
 }
 
 impl Filled {
-    async fn start(folder: PathBuf, size: usize) -> Result<Self> {
+    async fn start(dir: PathBuf, size: usize) -> Result<Self> {
         let address = quorate_test_kit::free_address();
-        let node = Node::builder(folder).listen(&address).form([&address]).await?;
+        let node = Node::builder(dir).listen(&address).form([&address]).await?;
         let (embedded, remote) = (node.client(), Client::connect([address]).await?);
         let mut stored_bytes = 0;
         for first in (0..size).step_by(100) {
@@ -189,10 +189,10 @@ pub(crate) async fn maps(options: Options) -> Result {
         return Err("there has to be a round, and each size has to be at least 1000".into());
     }
     std::fs::create_dir_all(&options.data)?;
-    let folder = tempfile::tempdir_in(&options.data)?;
+    let dir = tempfile::tempdir_in(&options.data)?;
     let mut all = Vec::new();
     for (index, size) in options.sizes.iter().enumerate() {
-        all.push(Filled::start(folder.path().join(index.to_string()), *size).await?);
+        all.push(Filled::start(dir.path().join(index.to_string()), *size).await?);
     }
     // For each round, each size has a time for each row.
     let mut rounds: Vec<Vec<[f64; 6]>> = Vec::new();

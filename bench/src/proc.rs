@@ -38,8 +38,8 @@ pub(crate) fn descriptors(pid: u32) -> u64 {
     names(format!("/proc/{pid}/fd"))
 }
 
-fn names(folder: String) -> u64 {
-    fs::read_dir(folder).map_or(0, |names| names.count() as u64)
+fn names(dir: String) -> u64 {
+    fs::read_dir(dir).map_or(0, |names| names.count() as u64)
 }
 
 /// The processor time of all threads of a process, in nanoseconds.
@@ -62,12 +62,12 @@ fn scheduler_statistic(pid: u32, field: usize) -> u64 {
     threads.flatten().filter_map(of_thread).sum()
 }
 
-/// The bytes written to the disk of a folder since the start of the machine, by all processes.
-pub(crate) fn disk_written_bytes(folder: &Path) -> Result<u64> {
-    let device = rustix::fs::stat(folder)?.st_dev;
+/// The bytes written to the disk of a directory since the start of the machine, by all processes.
+pub(crate) fn disk_written_bytes(dir: &Path) -> Result<u64> {
+    let device = rustix::fs::stat(dir)?.st_dev;
     let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
     let missing =
-        |error| format!("{} is not on a disk with statistics: {path}: {error}", folder.display());
+        |error| format!("{} is not on a disk with statistics: {path}: {error}", dir.display());
     let stat = fs::read_to_string(&path).map_err(missing)?;
     sectors_written(&stat)
         .map(|sectors| sectors * 512)
@@ -101,15 +101,15 @@ mod tests {
 
     #[test]
     fn synced_bytes_are_counted() {
-        let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
-        let before = match disk_written_bytes(folder.path()) {
+        let dir = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let before = match disk_written_bytes(dir.path()) {
             Ok(bytes) => bytes,
             // The file system has several disks, or none.
             Err(error) => return eprintln!("not tested: {error}"),
         };
-        let mut file = tempfile::tempfile_in(folder.path()).unwrap();
+        let mut file = tempfile::tempfile_in(dir.path()).unwrap();
         file.write_all(&vec![1; 1 << 20]).unwrap();
         file.sync_all().unwrap();
-        assert!(disk_written_bytes(folder.path()).unwrap() - before >= 1 << 20);
+        assert!(disk_written_bytes(dir.path()).unwrap() - before >= 1 << 20);
     }
 }

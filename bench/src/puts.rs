@@ -31,7 +31,7 @@ const LEADER: usize = REPLICAS - 1;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The folder for the files of all sides. Under root, the user nobody must be able to enter it.
+    /// The directory for the files of all sides. Under root, the user nobody must be able to enter it.
     #[arg(long, default_value = "target/bench")]
     data: PathBuf,
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
@@ -229,7 +229,7 @@ async fn start_etcd(data: &Path) -> Result<Option<Group>> {
 
 pub(crate) async fn puts(options: Options) -> Result {
     std::fs::create_dir_all(&options.data)?;
-    let folder = tempfile::tempdir_in(&options.data)?;
+    let dir = tempfile::tempdir_in(&options.data)?;
     let (store, address) = match &options.anchor {
         Some(address) => (None, address.clone()),
         None => {
@@ -245,7 +245,7 @@ pub(crate) async fn puts(options: Options) -> Result {
     // Growing puts are refused above 15/16 of the anchor's size.
     let sizes = [64 << 10, anchor.backup_bytes_max() / 32 * 29];
     StoredGroup::new(anchor, Replicas::NAME).key(SECRET)?.end_wait().await?;
-    let anchored = Replicas::start(None, &folder.path().join("anchored"), Some(&address)).await?;
+    let anchored = Replicas::start(None, &dir.path().join("anchored"), Some(&address)).await?;
     anchored.client.delete(KeyRange::prefix(PREFIX)).await?;
 
     // The other build gets a server of its own, so that the first one has only this build's WAL.
@@ -256,9 +256,10 @@ pub(crate) async fn puts(options: Options) -> Result {
         second_name = "the other build";
     }
     let other_address = other_store.as_ref().map(Postgres::url);
-    let second_folder = folder.path().join("second");
+    let second_directory = dir.path().join("second");
     let second =
-        Replicas::start(options.other.as_deref(), &second_folder, other_address.as_deref()).await?;
+        Replicas::start(options.other.as_deref(), &second_directory, other_address.as_deref())
+            .await?;
     let etcd = start_etcd(&options.data).await?;
     let mut sides = Sides { anchored, second, second_name, store, etcd };
 

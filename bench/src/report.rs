@@ -39,7 +39,7 @@ pub(crate) struct Machine {
     pub(crate) cores: u32,
     pub(crate) memory_bytes: u64,
     pub(crate) kernel: String,
-    /// The file system of the folder that the groups wrote to.
+    /// The file system of the directory that the groups wrote to.
     pub(crate) file_system: String,
 }
 

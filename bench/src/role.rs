@@ -4,20 +4,26 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The role of an agent.
+/// The role of an agent. `pair` sends it to older builds too, so the names in its JSON stay.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Role {
     /// A member of a quorate group, with callers in its process.
     Member {
-        folder: PathBuf,
+        #[serde(rename = "folder")]
+        dir: PathBuf,
         address: String,
         founders: Vec<String>,
         heartbeat_ms: u64,
         history: Option<Duration>,
     },
     /// A replica with default options that follows a configuration, with callers in its process.
-    Replica { folder: PathBuf, address: String, peers: Vec<String> },
+    Replica {
+        #[serde(rename = "folder")]
+        dir: PathBuf,
+        address: String,
+        peers: Vec<String>,
+    },
     /// Remote callers of a quorate group; the leader's address comes first.
     Remote { addresses: Vec<String>, connections: usize },
     /// Callers of an etcd cluster; the leader's address comes first.

@@ -192,8 +192,8 @@ fn write_csv(path: &PathBuf, samples: &[(f64, Sample)]) -> Result {
         sample.values().for_each(|value| _ = write!(text, ";{value:.3}"));
         text.push('\n');
     }
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     Ok(std::fs::write(path, text)?)
 }

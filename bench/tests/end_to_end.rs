@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Runs a command line in a given folder. `ETCD_BIN` is set to a missing file, so that etcd is never found.
-fn run(folder: &Path, arguments: &[&str]) -> Output {
+/// Runs a command line in a given directory. `ETCD_BIN` is set to a missing file, so that etcd is never found.
+fn run(dir: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-bench"));
-    command.current_dir(folder).env("ETCD_BIN", "/nonexistent").args(arguments);
+    command.current_dir(dir).env("ETCD_BIN", "/nonexistent").args(arguments);
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{arguments:?}: {said}");
@@ -32,20 +32,20 @@ fn assert_positive(figure: &Value, what: &str) {
 
 #[test]
 fn a_comparison_without_peers_gives_a_complete_report() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // On a busy machine, a debug build may not complete any operation within 100 ms.
     let line = "compare --peers none --rounds 2 --run-ms 500 --workloads put/64,get-serializable/64 \
                 --data data --json report.json --plots plots";
-    let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
+    let output = run(dir.path(), &line.split_whitespace().collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&output.stdout).contains("put, 64 callers"));
     assert!(String::from_utf8_lossy(&output.stderr).contains("there is no chart"));
     assert_eq!(
-        std::fs::read_dir(folder.path().join("data")).unwrap().count(),
+        std::fs::read_dir(dir.path().join("data")).unwrap().count(),
         0,
         "the groups have left files"
     );
 
-    let report = json(&folder.path().join("report.json"));
+    let report = json(&dir.path().join("report.json"));
     assert_head(&report);
     let rows = report["rows"].as_array().unwrap();
     let expected = [
@@ -66,19 +66,19 @@ fn a_comparison_without_peers_gives_a_complete_report() {
         }
     }
 
-    let shown = run(folder.path(), &["show", "report.json", "--markdown"]);
+    let shown = run(dir.path(), &["show", "report.json", "--markdown"]);
     assert!(String::from_utf8_lossy(&shown.stdout).contains("| put, 64 callers | - |"));
-    run(folder.path(), &["agree", "report.json", "report.json"]);
-    assert_show_draws_a_chart(folder.path(), report);
+    run(dir.path(), &["agree", "report.json", "report.json"]);
+    assert_show_draws_a_chart(dir.path(), report);
 }
 
 /// Adds a column of etcd to a report, so that it has ratios, and lets `show` draw them.
-fn assert_show_draws_a_chart(folder: &Path, mut report: Value) {
+fn assert_show_draws_a_chart(dir: &Path, mut report: Value) {
     let columns = &mut report["rows"][0]["columns"];
     columns["etcd"] = columns["embedded"].clone();
-    std::fs::write(folder.join("with-etcd.json"), report.to_string()).unwrap();
-    run(folder, &["show", "with-etcd.json", "--plots", "plots"]);
-    let chart = std::fs::read_to_string(folder.join("plots/ratios.svg")).unwrap();
+    std::fs::write(dir.join("with-etcd.json"), report.to_string()).unwrap();
+    run(dir, &["show", "with-etcd.json", "--plots", "plots"]);
+    let chart = std::fs::read_to_string(dir.join("plots/ratios.svg")).unwrap();
     assert!(chart.contains(">put, 64 callers<") && chart.contains(">1.0x<"), "{chart}");
 }
 
@@ -147,12 +147,12 @@ fn assert_cell(cell: &Value, what: &str) {
 
 #[test]
 fn a_missing_peer_is_reported_and_does_not_fail_the_run() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let line = "compare --peers etcd --rounds 1 --run-ms 100 --workloads get-serializable/1 --data data \
                 --json report.json --plots plots";
-    let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
+    let output = run(dir.path(), &line.split_whitespace().collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&output.stderr).contains("NOTE: etcd is absent"));
-    let report = json(&folder.path().join("report.json"));
+    let report = json(&dir.path().join("report.json"));
     assert!(report["absent"]["etcd"].as_str().unwrap().contains("/nonexistent"));
     assert_eq!(names(&report["versions"]), ["quorate"].into());
     let row = &report["rows"][0];
@@ -161,12 +161,12 @@ fn a_missing_peer_is_reported_and_does_not_fail_the_run() {
 
 #[test]
 fn scale_reports_a_point_for_each_size() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let line = "scale put --by watchers --max 10 --run-ms 50 --callers 8 --data data --json scale.json \
                 --plots plots";
-    let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
+    let output = run(dir.path(), &line.split_whitespace().collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&output.stdout).contains("put by watchers"));
-    let scaled = json(&folder.path().join("scale.json"));
+    let scaled = json(&dir.path().join("scale.json"));
     let points = scaled["axes"][0]["columns"]["embedded"].as_array().unwrap();
     assert_eq!(points.iter().map(|point| &point["size"]).collect::<Vec<_>>(), [1, 10]);
     for point in points {
@@ -179,10 +179,10 @@ fn scale_reports_a_point_for_each_size() {
 
 #[test]
 fn a_fleet_keeps_its_sessions_through_a_kill_of_each_member() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let line =
         "fleet --peers none --clients 100 --idle 1 --settle 2 --heartbeat-ms 200 --data data";
-    let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
+    let output = run(dir.path(), &line.split_whitespace().collect::<Vec<_>>());
     let table = String::from_utf8_lossy(&output.stdout);
     let figure = |row: &str| row.split_whitespace().last().unwrap().parse::<f64>().unwrap();
     let figures: Vec<f64> = table.lines().skip(1).map(figure).collect();
@@ -191,8 +191,8 @@ fn a_fleet_keeps_its_sessions_through_a_kill_of_each_member() {
 
 #[test]
 fn a_lock_and_its_release_take_two_log_entries_beside_postgres() {
-    let folder = tempfile::tempdir().unwrap();
-    let output = run(folder.path(), &["locks", "--rounds=1", "--run-ms=200", "--data=data"]);
+    let dir = tempfile::tempdir().unwrap();
+    let output = run(dir.path(), &["locks", "--rounds=1", "--run-ms=200", "--data=data"]);
     let table = String::from_utf8_lossy(&output.stdout);
     assert_eq!(table.matches("x (").count(), 15, "{table}");
     let of_64_callers = table.lines().filter(|it| it.contains("app.lock")).nth(3).unwrap();
@@ -202,9 +202,9 @@ fn a_lock_and_its_release_take_two_log_entries_beside_postgres() {
 
 #[test]
 fn puts_are_measured_with_a_small_state_and_with_one_that_nearly_fills_the_anchor() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let line = ["puts", "--rounds=1", "--run-ms=200", "--wal-puts=1", "--data=data"];
-    let table = String::from_utf8(run(folder.path(), &line).stdout).unwrap();
+    let table = String::from_utf8(run(dir.path(), &line).stdout).unwrap();
     assert_eq!(table.matches("x (").count(), 18, "{table}");
     assert_eq!(table.matches("WAL for a put").count(), 2, "{table}");
     let largest = table.rsplit("a state of ").next().unwrap().split(' ').next().unwrap();
@@ -213,8 +213,8 @@ fn puts_are_measured_with_a_small_state_and_with_one_that_nearly_fills_the_ancho
 
 #[test]
 fn a_fleet_keeps_its_sessions_when_a_crowd_arrives() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let line = "overload --clients 20 --stay 1 --settle 0 --heartbeat-ms 200 --data data";
-    let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
+    let output = run(dir.path(), &line.split_whitespace().collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&output.stdout).ends_with("\n0 of 20 earlier sessions lost\n"));
 }

@@ -52,11 +52,11 @@ def free_port():
 
 
 class Trial:
-    """Works in a temporary folder, and ends its processes, the last one first. After a failure, the folder stays."""
+    """Works in a temporary directory, and ends its processes, the last one first. After a failure, the directory stays."""
 
     def __enter__(self):
-        self.folder, self.processes = tempfile.mkdtemp(prefix="quorate-trial-"), {}
-        os.chdir(self.folder)
+        self.directory, self.processes = tempfile.mkdtemp(prefix="quorate-trial-"), {}
+        os.chdir(self.directory)
         # The caller's settings must not lead a tool to another group or database.
         for name in [it for it in os.environ if it.startswith(("ETCD", "KUBE", "PATRONI", "PG"))]:
             del os.environ[name]
@@ -71,9 +71,9 @@ class Trial:
                 process.wait(30)
             process.kill()
         if error:
-            print(getattr(error, "stderr", ""), f"The logs are in {self.folder}", file=sys.stderr)
+            print(getattr(error, "stderr", ""), f"The logs are in {self.directory}", file=sys.stderr)
         else:
-            shutil.rmtree(self.folder)
+            shutil.rmtree(self.directory)
 
     def start(self, name, command, **options):
         with open(f"{name}.log", "a") as log:

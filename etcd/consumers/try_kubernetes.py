@@ -1,6 +1,6 @@
 """Runs Kubernetes' control plane on a group with kubeadm's certificates and flags.
 
-Usage: try_kubernetes.py QUORATE_ETCD FOLDER_WITH_THE_PROGRAMS_OF_KUBERNETES
+Usage: try_kubernetes.py QUORATE_ETCD DIRECTORY_WITH_THE_PROGRAMS_OF_KUBERNETES
 """
 
 import json
@@ -26,29 +26,29 @@ CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 
 def prepare(member):
     """Lets kubeadm write the certificates and the manifest of one node. All nodes share the first one's authority for etcd."""
-    folder, kubeadm = Path(member.name).absolute(), f"{TOOLS}/kubeadm"
-    (folder / "pki/etcd").mkdir(parents=True)
+    directory, kubeadm = Path(member.name).absolute(), f"{TOOLS}/kubeadm"
+    (directory / "pki/etcd").mkdir(parents=True)
     for file in Path(PKI).glob("etcd/ca.*"):
-        shutil.copy(file, folder / "pki/etcd")
+        shutil.copy(file, directory / "pki/etcd")
     node = {
         "kind": "InitConfiguration",
         # kubeadm takes no loopback address here. This one only ends up in files.
         "localAPIEndpoint": {"advertiseAddress": "192.0.2.1"},
-        "nodeRegistration": {"name": member.name, "criSocket": f"unix://{folder}/unused"},
+        "nodeRegistration": {"name": member.name, "criSocket": f"unix://{directory}/unused"},
     }
     cluster = {
         "kind": "ClusterConfiguration",
         "kubernetesVersion": re.match(r"v[\d.]+", output(kubeadm, "version", "--output=short"))[0],
-        "certificatesDir": f"{folder}/pki",
+        "certificatesDir": f"{directory}/pki",
         "apiServer": {"certSANs": ["127.0.0.1"]},
-        "etcd": {"local": {"dataDir": f"{folder}/data", "serverCertSANs": [member.host], "peerCertSANs": [member.host]}},
+        "etcd": {"local": {"dataDir": f"{directory}/data", "serverCertSANs": [member.host], "peerCertSANs": [member.host]}},
     }
-    config = folder / "kubeadm.yaml"
+    config = directory / "kubeadm.yaml"
     config.write_text("\n---\n".join(json.dumps({"apiVersion": "kubeadm.k8s.io/v1beta4"} | it) for it in (node, cluster)))
     output(kubeadm, "init", "phase", "certs", "all", "--config", config)
-    variables = os.environ | {"KUBEADM_INIT_DRYRUN_DIR": str(folder)}
+    variables = os.environ | {"KUBEADM_INIT_DRYRUN_DIR": str(directory)}
     output(kubeadm, "init", "phase", "etcd", "local", "--config", config, "--dry-run", env=variables)
-    flags = re.findall(r"- (--\S+)", next(folder.rglob("etcd.yaml")).read_text())
+    flags = re.findall(r"- (--\S+)", next(directory.rglob("etcd.yaml")).read_text())
     member.flags = [flag for flag in flags if "://" not in flag]
 
 

@@ -1,6 +1,6 @@
 """Runs a primary and a replica of PostgreSQL under Patroni, which uses the JSON gateway of a group.
 
-Usage: try_patroni.py QUORATE_ETCD FOLDER_WITH_PATRONI FOLDER_WITH_THE_PROGRAMS_OF_POSTGRESQL
+Usage: try_patroni.py QUORATE_ETCD DIRECTORY_WITH_PATRONI DIRECTORY_WITH_THE_PROGRAMS_OF_POSTGRESQL
 """
 
 import json
@@ -31,12 +31,12 @@ class Database:
             "watchdog": {"mode": "off"},
             "postgresql": {
                 "bin_dir": POSTGRES,
-                "data_dir": f"{trial.folder}/{name}",
-                "pgpass": f"{trial.folder}/{name}.passwords",
+                "data_dir": f"{trial.directory}/{name}",
+                "pgpass": f"{trial.directory}/{name}.passwords",
                 "listen": self.address,
                 "connect_address": self.address,
                 "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "standby"}},
-                "parameters": {"unix_socket_directories": trial.folder},
+                "parameters": {"unix_socket_directories": trial.directory},
                 "basebackup": {"checkpoint": "fast"},
             },
         }
@@ -44,7 +44,7 @@ class Database:
         account = {}
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root.
             user = pwd.getpwnam("nobody")
-            os.chown(trial.folder, user.pw_uid, user.pw_gid)
+            os.chown(trial.directory, user.pw_uid, user.pw_gid)
             account = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
         trial.start(name, [f"{PATRONI}/patroni", f"{name}.yml"], **account)
 

@@ -36,10 +36,10 @@ const UPDATES: usize = 50;
 
 #[tokio::main]
 async fn main() -> Result {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let peers = [free_address()?, free_address()?, free_address()?];
     let member = |index: usize| {
-        let builder = Node::builder(folder.path().join(index.to_string())).keep_all_history();
+        let builder = Node::builder(dir.path().join(index.to_string())).keep_all_history();
         builder.listen(&peers[index]).form(peers.clone())
     };
     let nodes = try_join_all((0..3).map(member)).await?;

@@ -126,7 +126,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            The replicas of group {{ $labels.group }} have lost their majority. Start the voters with their folders.
+            The replicas of group {{ $labels.group }} have lost their majority. Start the voters with their directories.
             `quorate health` has the next step if they are lost for good.
 
       - alert: QuorateTwoGroups

@@ -1,4 +1,4 @@
-# Identical replicas and Prometheus on one host. In this folder: docker compose up --build --wait --scale replica=5
+# Identical replicas and Prometheus on one host. In this directory: docker compose up --build --wait --scale replica=5
 name: quorate
 
 services:

@@ -27,7 +27,7 @@ pub(crate) struct Group {
     /// Lines that arrived while another one was expected.
     unread: Vec<Line>,
     until: Instant,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 /// The elected leader, and what its writes need.
@@ -49,7 +49,7 @@ impl Leader {
 }
 
 impl Group {
-    /// Starts three members, each with its own port and folder, and waits until they have formed a group.
+    /// Starts three members, each with its own port and directory, and waits until they have formed a group.
     pub(crate) fn form() -> Result<Self> {
         'ports: loop {
             let mut group = Self::start()?;
@@ -65,9 +65,9 @@ impl Group {
     fn start() -> Result<Self> {
         let mut addresses = vec![free_address()?, free_address()?, free_address()?];
         addresses.sort(); // member ids follow this command
-        let folder = tempfile::Builder::new().prefix("quorate-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("quorate-").tempdir()?;
         let (lines, unread, until) = (channel(), Vec::new(), Instant::now() + TIME_MAX);
-        let mut group = Self { members: Vec::new(), addresses, lines, unread, until, folder };
+        let mut group = Self { members: Vec::new(), addresses, lines, unread, until, dir };
         for index in 0..3 {
             let member = group.spawn(index)?;
             group.members.push(member);
@@ -78,7 +78,7 @@ impl Group {
     /// Starts this program as a member, and reads its output.
     fn spawn(&self, index: usize) -> Result<Child> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["member", &name(index)]).arg(self.folder.path()).arg(&self.addresses[index]);
+        command.args(["member", &name(index)]).arg(self.dir.path()).arg(&self.addresses[index]);
         command.args(&self.addresses).stdin(Stdio::piped()).stdout(Stdio::piped());
         #[cfg(unix)]
         // Ctrl-C then ends only the main process, and the members end when their stdin closes
@@ -98,7 +98,7 @@ impl Group {
         Ok(member)
     }
 
-    /// Starts a member that has ended again, with the same port and folder.
+    /// Starts a member that has ended again, with the same port and directory.
     pub(crate) fn start_again(&mut self, index: usize) -> Result {
         loop {
             self.members[index] = self.spawn(index)?;
@@ -122,9 +122,9 @@ impl Group {
             self.wait_for(Some(index), "ended")?;
             assert!(self.members[index].wait()?.success(), "{} failed at its end", name(index));
         }
-        let folder = self.folder.path().to_owned();
+        let dir = self.dir.path().to_owned();
         drop(self);
-        assert!(!folder.exists());
+        assert!(!dir.exists());
         Ok(())
     }
 
@@ -203,19 +203,19 @@ impl Drop for Group {
 }
 
 /// In a member: receives the commands of the main process. If that process ends, removes the files and ends the member.
-pub(crate) fn commands(folder: &Path) -> tokio::sync::mpsc::Receiver<String> {
+pub(crate) fn commands(dir: &Path) -> tokio::sync::mpsc::Receiver<String> {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
         std::process::exit(101); // also after a panic in a background task
     }));
     let (heard, commands) = tokio::sync::mpsc::channel(1);
-    let folder = folder.to_owned();
+    let dir = dir.to_owned();
     std::thread::spawn(move || {
         for command in std::io::stdin().lines().map_while(std::io::Result::ok) {
             let _ = heard.blocking_send(command);
         }
-        let _ = std::fs::remove_dir_all(folder);
+        let _ = std::fs::remove_dir_all(dir);
         std::process::exit(1);
     });
     commands

@@ -1,5 +1,5 @@
 //! Three identical replicas hold an election. Each leader is killed, and replaced by a replica with a new address and an
-//! empty folder. No operator changes the members.
+//! empty directory. No operator changes the members.
 //!
 //! `cargo run -p quorate-replicas --profile demo` needs no set-up, and leaves no process and no file
 //! behind. The function [`replica`] is what your service would contain. The rest stands for an
@@ -33,9 +33,9 @@ fn main() -> Result {
     match &arguments[..] {
         [] => orchestrate(),
         [mode] if mode == "worker" => worker::run(),
-        [mode, name, folder, address] if mode == "replica" => {
-            end_with_the_orchestrator(folder.into());
-            replica(name, Path::new(folder), address)
+        [mode, name, dir, address] if mode == "replica" => {
+            end_with_the_orchestrator(dir.into());
+            replica(name, Path::new(dir), address)
         }
         _ => Err("this example takes no arguments".into()),
     }
@@ -44,14 +44,14 @@ fn main() -> Result {
 // ----------------------------------------------------------------------------------------------------- a replica
 
 #[tokio::main(flavor = "current_thread")]
-async fn replica(name: &str, folder: &Path, address: &str) -> Result {
+async fn replica(name: &str, dir: &Path, address: &str) -> Result {
     // A service would say `Autopilot::dns("billing-peers:7401", 3)`.
-    let file = folder.join("peers");
+    let file = dir.join("peers");
     let list = move || {
         let text = tokio::fs::read_to_string(file.clone());
         async { text.await.map(|text| text.lines().map(str::to_owned).collect()) }
     };
-    let builder = Node::builder(folder.join(name)).listen(address).group_name("billing");
+    let builder = Node::builder(dir.join(name)).listen(address).group_name("billing");
     let replica = builder.heartbeat(HEARTBEAT).autopilot(Autopilot::from_fn(list, 3)).await?;
 
     let mut events = replica.events();
@@ -79,10 +79,10 @@ async fn replica(name: &str, folder: &Path, address: &str) -> Result {
 }
 
 /// Removes the files and ends this process when its stdin closes, as it does after Ctrl-C.
-fn end_with_the_orchestrator(folder: PathBuf) {
+fn end_with_the_orchestrator(dir: PathBuf) {
     std::thread::spawn(move || {
         let _ = std::io::stdin().read_line(&mut String::new());
-        let _ = std::fs::remove_dir_all(folder);
+        let _ = std::fs::remove_dir_all(dir);
         std::process::exit(1);
     });
 }
@@ -138,21 +138,21 @@ struct Service {
     /// Lines that arrived while another one was expected.
     unread: Vec<Line>,
     began: Instant,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Service {
     fn new() -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("quorate-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("quorate-").tempdir()?;
         let (lines, began) = (channel(), Instant::now());
-        Ok(Self { processes: Vec::new(), started: 0, lines, unread: Vec::new(), began, folder })
+        Ok(Self { processes: Vec::new(), started: 0, lines, unread: Vec::new(), began, dir })
     }
 
     fn start(&mut self) -> Result {
         self.started += 1;
         let (name, address) = (format!("replica-{}", self.started), free_address()?);
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["replica", &name]).arg(self.folder.path()).arg(&address);
+        command.args(["replica", &name]).arg(self.dir.path()).arg(&address);
         // Ctrl-C then ends only this process, and the replicas can remove the files.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
@@ -170,16 +170,16 @@ impl Service {
 
     fn kill(&mut self, name: &str) -> Result {
         self.processes.retain(|process| process.name != name);
-        std::fs::remove_dir_all(self.folder.path().join(name))?;
+        std::fs::remove_dir_all(self.dir.path().join(name))?;
         self.publish()
     }
 
     /// Lists the running replicas. The rename keeps a replica from reading half of the list.
     fn publish(&self) -> Result {
         let addresses: Vec<&str> = self.processes.iter().map(|it| it.address.as_str()).collect();
-        let draft = self.folder.path().join("peers.new");
+        let draft = self.dir.path().join("peers.new");
         std::fs::write(&draft, addresses.join("\n"))?;
-        Ok(std::fs::rename(draft, self.folder.path().join("peers"))?)
+        Ok(std::fs::rename(draft, self.dir.path().join("peers"))?)
     }
 
     /// Waits for a line that begins with `start`. Returns the name of the replica and the rest of the line.

@@ -21,7 +21,7 @@ def free_address():
 
 
 def record(program, cleanup):
-    folder = cleanup.enter_context(tempfile.TemporaryDirectory())
+    directory = cleanup.enter_context(tempfile.TemporaryDirectory())
     addresses = [free_address() for _ in range(3)]
     ticks = []
     events = []
@@ -35,7 +35,7 @@ def record(program, cleanup):
         variables = {
             "QUORATE_FORM": ",".join(addresses),
             "QUORATE_LISTEN": addresses[replica],
-            "QUORATE_DATA_DIR": f"{folder}/{replica}",
+            "QUORATE_DATA_DIR": f"{directory}/{replica}",
         }
         process = subprocess.Popen(program, env=variables, stdout=subprocess.PIPE, text=True)
         cleanup.callback(process.wait)

@@ -39,8 +39,8 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let members = client.members().await?;
     /// assert_eq!(members[0].id, node.id());
@@ -77,7 +77,7 @@ impl Client {
     /// learner has caught up with the log, but not longer than the timeout.
     ///
     /// Use this if the data of a member is lost or damaged, or if its host is gone. Start a node with an empty data
-    /// folder, let it [`join`](crate::NodeBuilder::join) the group, and then call this method. The new node can reuse
+    /// directory, let it [`join`](crate::NodeBuilder::join) the group, and then call this method. The new node can reuse
     /// the old member's address if that member has stopped. The id of the old member is never used again. If the old
     /// member still runs, it stops with [`Reason::MemberRemoved`](crate::Reason::MemberRemoved).
     ///
@@ -94,7 +94,7 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
+    /// # let dir = tempfile::tempdir()?;
     /// use quorate::Node;
     /// # let free = || { // the closed connection keeps the port from other tests, in TIME_WAIT
     /// #     let port = std::net::TcpListener::bind("127.0.0.1:0")?;
@@ -104,7 +104,7 @@ impl Client {
     /// # let addresses = [free()?, free()?, free()?].map(|address| address.to_string());
     /// # let member = |n: usize| {
     /// #     let address = addresses[n].clone();
-    /// #     Node::builder(folder.path().join(n.to_string())).listen(address).form(addresses.clone())
+    /// #     Node::builder(dir.path().join(n.to_string())).listen(address).form(addresses.clone())
     /// # };
     /// # let (first, second, third) = futures::future::try_join3(member(0), member(1), member(2)).await?;
     /// # futures::future::try_join3(first.ready(), second.ready(), third.ready()).await?;
@@ -112,7 +112,7 @@ impl Client {
     /// let lost = third.id();
     /// third.shutdown().await?; // and its disk is lost
     ///
-    /// let data = folder.path().join("a new disk");
+    /// let data = dir.path().join("a new disk");
     /// let new = Node::builder(data).listen(&addresses[2]).join(&addresses[..2]).await?;
     /// client.replace_member(lost).with(new.id()).await?;
     ///
@@ -137,8 +137,8 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// use quorate::Reason;
     ///
@@ -173,9 +173,9 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
-    /// # let (client, path) = (node.client(), folder.path().join("backup"));
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path().join("data")).solo().await?;
+    /// # let (client, path) = (node.client(), dir.path().join("backup"));
     /// client.put("greeting", "hello").await?;
     ///
     /// let mut file = tokio::fs::File::create(&path).await?;

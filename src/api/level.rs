@@ -28,7 +28,7 @@
 //! | 6 | 0.2.0 | only messages, the changes that an anchor keeps beside its saved state, and its encryption |
 //!
 //! Invariants
-//! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
+//! - The level of a group never decreases. A member refuses to open a data directory whose level it does not support.
 //! - Only a log entry changes the level of a state. Members stop at different indexes, so a
 //!   conversion at the start would make them apply the same entry in different ways.
 //! - A format of a new level appears in the log only after the `RaiseLevel` entry for that level.

@@ -1,4 +1,4 @@
-//! The request `Locate`, in which two nodes tell each other what they are: their data folder, their address, and their
+//! The request `Locate`, in which two nodes tell each other what they are: their data directory, their address, and their
 //! group. Members use it to find each other at new addresses. Replicas use it for everything that they decide together.
 //!
 //! The request needs no group and no leader, and only nodes with the certificate of a member may send it.
@@ -57,7 +57,7 @@ pub(crate) struct Presence {
     pub(crate) name: String,
     /// The address at which others reach the node. Empty if the node does not know it.
     pub(crate) address: String,
-    /// The random number that identifies the node's data folder.
+    /// The random number that identifies the node's data directory.
     pub(crate) incarnation: u64,
     /// The group of which the node is a member or a client.
     pub(crate) group: Option<GroupOrigin>,
@@ -103,7 +103,7 @@ pub(crate) struct ReplicaPresence {
     pub(crate) options: ReplicaOptions,
     /// The wall clock, in microseconds since 1970.
     pub(crate) clock: u64,
-    /// The revision of the restored backup in the replica's folder, or 0.
+    /// The revision of the restored backup in the replica's directory, or 0.
     pub(crate) restored: u64,
     /// For how long the replica has been leaving the group. Zero until its shutdown begins.
     pub(crate) leaving_for: Option<Duration>,

@@ -84,8 +84,8 @@ impl Status {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// let session = node.client().session(std::time::Duration::from_secs(10)).await?;
     /// let owner = node.status().session_owner(session.lease_id());
     /// assert_eq!(owner, Some(quorate::admin::SessionOwner::Member(node.id())));

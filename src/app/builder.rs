@@ -18,8 +18,8 @@ pub struct AppBuilder {
     pub(super) start: AppStart,
     pub(super) options: NodeOptions,
     pub(super) settings: AppSettings,
-    /// The temporary folder of a test, which is dropped after the service has ended.
-    pub(crate) folder: Option<Box<dyn Send>>,
+    /// The temporary directory of a test, which is dropped after the service has ended.
+    pub(crate) dir: Option<Box<dyn Send>>,
     pub(super) handles_signals: bool,
     pub(super) stops: Vec<BoxFuture<'static, ()>>,
     /// Gives a test group the handle of the running service.
@@ -118,7 +118,7 @@ impl AppBuilder {
             stops: Vec::new(),
             opened: Arc::default(),
             options: NodeOptions::default(),
-            folder: None,
+            dir: None,
         }
     }
 

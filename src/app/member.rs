@@ -165,7 +165,7 @@ impl Participant for OwnNode {
     }
 }
 
-/// Starts a fixed member. A founder that has lost its data folder joins as a new member.
+/// Starts a fixed member. A founder that has lost its data directory joins as a new member.
 pub(super) async fn start(options: &NodeOptions, awaited: &Awaited) -> Result<AnyParticipant> {
     let began = Instant::now();
     let patience = options.patience();

@@ -52,7 +52,7 @@ struct RunningApp {
     /// The application's client, if it is needed before the participant has started.
     relay: Option<Relay>,
     background: Vec<Task>,
-    _folder: Option<Box<dyn Send>>,
+    _dir: Option<Box<dyn Send>>,
 }
 
 impl AppBuilder {
@@ -66,7 +66,7 @@ impl AppBuilder {
     ///
     /// # Errors
     ///
-    /// Why a replica or a solo process cannot start, such as a folder or a port that is in use.
+    /// Why a replica or a solo process cannot start, such as a directory or a port that is in use.
     /// A fixed member and a remote client start in the background.
     ///
     /// # Cancel safety
@@ -183,9 +183,9 @@ fn start_participant(
         match start {
             AppStart::Mode(StartMode::Remote(builder)) => connect(&builder, awaited).await,
             #[cfg(feature = "node")]
-            AppStart::Mode(StartMode::Solo(default_folder)) => {
-                if let Some(folder) = default_folder {
-                    folder.claim().await?;
+            AppStart::Mode(StartMode::Solo(default_directory)) => {
+                if let Some(dir) = default_directory {
+                    dir.claim().await?;
                 }
                 options.start().await.map(member::of_node)
             }
@@ -227,7 +227,7 @@ impl RunningApp {
     fn open(builder: AppBuilder, entry: EntryPoint) -> BoxFuture<'static, Result<(App, Life)>> {
         Box::pin(async move {
             let AppBuilder {
-                start, options, settings, handles_signals, stops, opened, folder, ..
+                start, options, settings, handles_signals, stops, opened, dir, ..
             } = builder.settled(entry);
             let detail = "a service needs a tokio runtime".to_owned();
             let runtime = Handle::try_current().map_err(|_| Reason::BadOption { detail })?;
@@ -242,7 +242,7 @@ impl RunningApp {
                 starting,
                 relay,
                 background: Vec::new(),
-                _folder: folder,
+                _dir: dir,
             };
             let mut start_in_background = ready(()).boxed();
             let running = if matches!(&start, AppStart::Mode(mode) if mode.waits_for_others()) {
@@ -306,7 +306,7 @@ impl RunningApp {
                 () = app.end_work_at_stop().fuse() => {}
                 never = self.supervise().fuse() => never,
             }
-            // A start that goes on would still have the folder and the port after `shutdown`.
+            // A start that goes on would still have the directory and the port after `shutdown`.
             if let Some(starting) = self.starting.take()
                 && let Ok(Ok(Ok(participant))) = timeout(ABORT_TIME, starting).await
             {

@@ -130,8 +130,8 @@ use watch::handle::WatchMultiplexer;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// client.put("jobs/1", "sweep the floor").await?;
 /// let jobs = client.range(quorate::KeyRange::prefix("jobs/")).await?;

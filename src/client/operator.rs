@@ -42,8 +42,8 @@ impl<'a> Admin<'a> {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// let node = quorate::Node::builder(folder.path()).group_name("billing").solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// let node = quorate::Node::builder(dir.path()).group_name("billing").solo().await?;
     /// assert_eq!(node.client().admin().group_name().await?, "billing");
     /// # Ok(()) }
     /// ```
@@ -93,8 +93,8 @@ impl<'a> Admin<'a> {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// let marks = node.client().admin().revision_marks().await?;
     /// assert_eq!(marks.last().map(|mark| mark.revision), Some(node.status().revision));
     /// # Ok(()) }
@@ -120,8 +120,8 @@ impl<'a> Admin<'a> {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// node.client().admin().move_leader(node.id()).await?;
     /// assert_eq!(node.status().leader, Some(node.id()));
     /// # Ok(()) }

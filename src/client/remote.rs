@@ -56,10 +56,10 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
+    /// # let dir = tempfile::tempdir()?;
     /// use quorate::{Client, Node};
     ///
-    /// let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    /// let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     /// let address = node.local_address().expect("it listens").to_string();
     ///
     /// let client = Client::connect([address]).await?; // from this process, or from any other
@@ -97,8 +97,8 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let shop = client.namespace("shop/");
     /// shop.put("cart/7", "two apples").await?;
@@ -118,8 +118,8 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let status = client.status().await?;
     /// assert_eq!(status.leader, Some(status.id)); // a group of one leads itself
@@ -202,8 +202,8 @@ impl ClientBuilder {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     /// # let address = node.local_address().expect("it listens").to_string();
     /// use quorate::{Client, Reason};
     ///

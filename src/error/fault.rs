@@ -64,15 +64,15 @@ impl Fault {
         Self::from_reason(Reason::AssertionFailed { detail: detail.into() })
     }
 
-    /// A backup cannot be restored into `folder`, because the folder's entry `name` holds data of a member.
-    pub(crate) fn not_empty(folder: &Path, name: &str) -> Self {
-        let path = folder.display().to_string();
+    /// A backup cannot be restored into `dir`, because the directory's entry `name` holds data of a member.
+    pub(crate) fn not_empty(dir: &Path, name: &str) -> Self {
+        let path = dir.display().to_string();
         let reason = Reason::FolderNotEmpty { path };
         let text = format!("{reason}: {name} is in the way");
         Self::new(Error::new(reason).worded(text))
     }
 
-    /// Another node has the folder open.
+    /// Another node has the directory open.
     pub(crate) fn already_open(path: &Path) -> Self {
         Self::from_reason(Reason::AlreadyOpen { path: path.display().to_string() })
     }

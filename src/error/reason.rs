@@ -9,8 +9,8 @@ use std::time::Duration;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// use quorate::ErrorKind;
 ///
@@ -47,7 +47,7 @@ pub enum ErrorKind {
     Unauthenticated,
     /// A stored value does not decode as the requested type, or a value to be written could not be read back.
     Codec,
-    /// The disk failed, the data folder is in use, or it holds data that this version cannot read.
+    /// The disk failed, the data directory is in use, or it holds data that this version cannot read.
     Storage,
     /// The node or client was shut down.
     Closed,
@@ -64,8 +64,8 @@ pub enum ErrorKind {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// use quorate::Reason;
 ///
@@ -254,22 +254,22 @@ pub enum Reason {
     },
     /// The connection broke before the answer came.
     ConnectionLost,
-    /// The peer or the data folder belongs to another group.
+    /// The peer or the data directory belongs to another group.
     GroupMismatch,
-    /// The peer or the data folder has a different member id than expected.
+    /// The peer or the data directory has a different member id than expected.
     NodeMismatch {
         /// The member that was found.
         actual: NodeId,
         /// The member that was expected.
         expected: NodeId,
     },
-    /// The node has the id of a member, but not the data folder with which that member joined: the data was lost or
+    /// The node has the id of a member, but not the data directory with which that member joined: the data was lost or
     /// replaced. The node has to join as a new member.
     IncarnationRefused {
         /// The id of the member.
         node: NodeId,
     },
-    /// The member was removed from the group. It can join again as a new member, with an empty folder.
+    /// The member was removed from the group. It can join again as a new member, with an empty directory.
     MemberRemoved {
         /// The id of the member.
         node: NodeId,
@@ -337,9 +337,9 @@ pub enum Reason {
         /// The format that was found.
         detail: String,
     },
-    /// Another node has the data folder open, in this process or in another.
+    /// Another node has the data directory open, in this process or in another.
     AlreadyOpen {
-        /// The folder.
+        /// The directory.
         path: String,
     },
     /// The backup is damaged.
@@ -349,15 +349,15 @@ pub enum Reason {
         /// What is wrong, and where: the byte offset, and the table and row if the damage is inside a row.
         detail: String,
     },
-    /// A backup cannot be restored into a folder that has data of a member. The error message names the member's file
-    /// that was found. Unrelated files in the folder are allowed.
+    /// A backup cannot be restored into a directory that has data of a member. The error message names the member's file
+    /// that was found. Unrelated files in the directory are allowed.
     FolderNotEmpty {
-        /// The folder.
+        /// The directory.
         path: String,
     },
-    /// A restore into this folder was interrupted. Restore the backup again.
+    /// A restore into this directory was interrupted. Restore the backup again.
     RestoreInterrupted {
-        /// The folder.
+        /// The directory.
         path: String,
     },
     /// This member has stopped, because its state differs from that of a majority at the same log index. Its memory or

@@ -567,13 +567,13 @@ mod tests {
     #[expect(clippy::print_stdout, reason = "a failure can be repeated with the printed seed")]
     fn the_page_check_accepts_intact_lmdb_files_and_never_panics_on_damaged_files() {
         use std::os::unix::fs::FileExt;
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("data.mdb");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("data.mdb");
         let seed = u64::from(std::process::id()) | 1;
         println!("seed {seed}");
         let mut dice = Dice(seed);
         for round in 0..6 {
-            let env = open(folder.path(), OPTIONS).unwrap();
+            let env = open(dir.path(), OPTIONS).unwrap();
             let tables = tables(&env);
             // A reader keeps LMDB from reusing pages, which makes the lists of free pages long.
             let reader = (round % 3 == 0).then(|| env.clone().static_read_txn().unwrap());

@@ -3,7 +3,7 @@
 //! Each read transaction writes a slot of `lock.mdb` through a shared map. Once the kernel has
 //! written such a page to the disk, the next write to the page waits for the file system. On a
 //! frozen file system every read would block its thread, which may be the application's executor.
-//! The table is in a file only for other processes, and the folder's lock keeps these out.
+//! The table is in a file only for other processes, and the directory's lock keeps these out.
 //!
 //! Invariant: while the table is *detached* from its file, the file has a [`MARK`] in place of its
 //! format. LMDB then refuses the environment to other processes, which would otherwise rely on an
@@ -21,11 +21,11 @@ use std::path::Path;
 pub(super) const FORMAT_AT: usize = 4;
 pub(super) const MARK: [u8; 4] = [0xff; 4];
 
-/// The addresses at which this process has mapped the table in `folder`, which is a canonical path.
+/// The addresses at which this process has mapped the table in `dir`, which is a canonical path.
 /// `None` if the system does not tell, or if there is any doubt.
-pub(super) fn find_map(folder: &Path) -> Result<Option<Range<usize>>, Fault> {
-    match fs::read("/proc/self/maps").map_err(cannot("open", folder)) {
-        Ok(maps) => Ok(only_map_of(&folder.join(TABLE), &maps)),
+pub(super) fn find_map(dir: &Path) -> Result<Option<Range<usize>>, Fault> {
+    match fs::read("/proc/self/maps").map_err(cannot("open", dir)) {
+        Ok(maps) => Ok(only_map_of(&dir.join(TABLE), &maps)),
         Err(fault) if lacks_descriptors(&fault) => Err(fault),
         Err(_) => Ok(None),
     }
@@ -44,9 +44,9 @@ fn only_map_of(file: &Path, maps: &[u8]) -> Option<Range<usize>> {
 
 /// Whether the table's file has the mark. This process must not have the environment open, because
 /// closing the file releases LMDB's lock.
-pub(super) fn is_marked(folder: &Path) -> bool {
+pub(super) fn is_marked(dir: &Path) -> bool {
     let has_mark = |table: Vec<u8>| table.get(FORMAT_AT..).is_some_and(|it| it.starts_with(&MARK));
-    fs::read(folder.join(TABLE)).is_ok_and(has_mark)
+    fs::read(dir.join(TABLE)).is_ok_and(has_mark)
 }
 
 #[cfg(target_os = "linux")]
@@ -72,27 +72,27 @@ mod tests {
 
     #[test]
     fn a_read_transaction_does_not_write_to_the_file_of_the_reader_table() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for _ in 0..2 {
-            let env = open(folder.path(), OPTIONS).unwrap();
-            let before = fs::read(folder.path().join(TABLE)).unwrap();
+            let env = open(dir.path(), OPTIONS).unwrap();
+            let before = fs::read(dir.path().join(TABLE)).unwrap();
             let _txn = env.read_txn().unwrap();
             assert_eq!(env.info().number_of_readers, 1);
-            assert!(fs::read(folder.path().join(TABLE)).unwrap() == before);
+            assert!(fs::read(dir.path().join(TABLE)).unwrap() == before);
         }
     }
 
     #[test]
     fn another_process_cannot_open_an_environment_with_a_detached_table() {
-        const FOLDER: &str = "QUORATE_TEST_DETACHED";
-        if let Some(folder) = std::env::var_os(FOLDER) {
-            let fault = open(folder.as_ref(), OPTIONS).unwrap_err();
+        const DIRECTORY: &str = "QUORATE_TEST_DETACHED";
+        if let Some(dir) = std::env::var_os(DIRECTORY) {
+            let fault = open(dir.as_ref(), OPTIONS).unwrap_err();
             return assert!(matches!(fault.reason(), Reason::AlreadyOpen { .. }), "{fault}");
         }
-        let folder = tempfile::tempdir().unwrap();
-        let _env = open(folder.path(), OPTIONS).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let _env = open(dir.path(), OPTIONS).unwrap();
         let mut other = std::process::Command::new(std::env::current_exe().unwrap());
-        other.arg("another_process_cannot_open_an_environment").env(FOLDER, folder.path());
+        other.arg("another_process_cannot_open_an_environment").env(DIRECTORY, dir.path());
         let output = String::from_utf8(other.output().unwrap().stdout).unwrap();
         assert!(output.contains("1 passed"), "{output}");
     }

@@ -3,7 +3,7 @@
 //!
 //! The system reports a full disk by one of three errors: no space is left, a quota is used up, or the file has reached
 //! the largest size that the process may write. But if only a part of a write fits on the disk, LMDB reports EIO
-//! instead. So after an EIO from LMDB, [`cause`] writes a small test file into LMDB's folder. If that write fails with
+//! instead. So after an EIO from LMDB, [`cause`] writes a small test file into LMDB's directory. If that write fails with
 //! one of the three errors, the disk is full. Otherwise the EIO is reported as it is.
 
 use crate::error::Fault;
@@ -176,9 +176,9 @@ mod tests {
 
     #[test]
     fn a_disk_full_error_names_the_file_and_the_limit_that_was_reached() {
-        let folder = tempfile::tempdir().unwrap();
-        // Neither the file nor its folder exists.
-        let path = folder.path().join("raft/log-00000001");
+        let dir = tempfile::tempdir().unwrap();
+        // Neither the file nor its directory exists.
+        let path = dir.path().join("raft/log-00000001");
         let text_of = |errno: Errno| cannot("write", &path)(errno.into()).to_string();
         let context = format!("cannot write {}", path.display());
         let text = text_of(Errno::NOSPC);
@@ -211,12 +211,12 @@ mod tests {
 
     #[test]
     fn an_io_error_on_a_disk_with_free_space_is_not_reported_as_a_full_disk() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(DATA);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(DATA);
         let fault = lmdb_fault("write", &path, heed::Error::Io(Errno::IO.into()));
         let text = fault.to_string();
         assert!(text.starts_with(&format!("cannot write {}: ", path.display())), "{text}");
         assert!(!text.contains("disk full"), "{text}");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "the probe is gone");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "the probe is gone");
     }
 }

@@ -1,14 +1,14 @@
-//! Creates folders and small files so that they survive a loss of power. Also reports the free disk space, and checks
+//! Creates directories and small files so that they survive a loss of power. Also reports the free disk space, and checks
 //! the limit on file sizes.
 //!
 //! A process that writes beyond its file size limit (`ulimit -f`) is killed by the signal SIGXFSZ, unless it ignores
 //! the signal. So no file of a member may reach the limit:
-//! - a node refuses to open the data folder if a file of the Raft log could exceed the limit ([`check_log`]);
+//! - a node refuses to open the data directory if a file of the Raft log could exceed the limit ([`check_log`]);
 //! - LMDB's memory map is no larger than the limit ([`map_within`]), so LMDB reports a full map before its file exceeds
 //!   the limit.
 
 use super::errors::{cannot, disk_fault};
-use super::modes::{create_file, private_folder};
+use super::modes::{create_file, private_directory};
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use rustix::io::Errno;
@@ -25,65 +25,62 @@ pub(crate) struct DiskSpace {
     pub(crate) left: u64,
 }
 
-/// The total and free space of the file system that `folder` is on; `None` if the file system does not report them.
-pub(crate) fn disk_space(folder: &Path) -> Option<DiskSpace> {
+/// The total and free space of the file system that `dir` is on; `None` if the file system does not report them.
+pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
     #[cfg(feature = "sim")]
-    match crate::sim::hook().map(|hook| hook.free_space(folder)) {
+    match crate::sim::hook().map(|hook| hook.free_space(dir)) {
         Some(crate::sim::FreeSpace::Unknown) => return None,
         Some(crate::sim::FreeSpace::Exhausted) => return Some(DiskSpace { all: 1 << 30, left: 0 }),
         Some(crate::sim::FreeSpace::Real) | None => {}
     }
-    let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
+    let found = rustix::fs::statvfs(dir).ok().filter(|found| found.f_blocks > 0)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     Some(DiskSpace { all: bytes(found.f_blocks), left: bytes(found.f_bavail) })
 }
 
-/// Creates a folder and its missing parents, and syncs their directory entries, so that the folders survive a loss of
+/// Creates a directory and its missing parents, and syncs their entries, so that they survive a loss of
 /// power.
-pub(crate) fn make_folder(folder: &Path) -> Result<(), Fault> {
+pub(crate) fn make_directory(dir: &Path) -> Result<(), Fault> {
     let here = |above| if above == Path::new("") { Path::new(".") } else { above };
-    let above = || folder.ancestors().skip(1).map(here);
-    let was_there = folder.is_dir();
+    let above = || dir.ancestors().skip(1).map(here);
+    let was_there = dir.is_dir();
     let missing = above().take_while(|above| !above.is_dir()).count();
-    private_folder()
-        .recursive(true)
-        .create(folder)
-        .map_err(cannot("make the directory", folder))?;
+    private_directory().recursive(true).create(dir).map_err(cannot("make the directory", dir))?;
     let is_closed = |above: &&Path| {
         File::open(above).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     };
-    // Sync the parent even if the folder existed already: an earlier process may have created the folder and ended
+    // Sync the parent even if the directory existed already: an earlier process may have created the directory and ended
     // before that sync. The exception is a parent that this process has no permission to open. In that case quorate
-    // cannot have created the folder, so no sync is missing.
+    // cannot have created the directory, so no sync is missing.
     let closed = above().next().filter(is_closed);
     if was_there && closed.is_some() {
         return Ok(());
     }
-    above().take(missing + 1).try_for_each(sync_folder)
+    above().take(missing + 1).try_for_each(sync_directory)
 }
 
-/// Syncs a folder that an earlier process has used. That process may have ended after it renamed a file and before it
-/// synced the folder. Without this sync a loss of power could undo the rename.
-pub(crate) fn sync_existing_names(folder: &Path) -> Result<(), Fault> {
+/// Syncs a directory that an earlier process has used. That process may have ended after it renamed a file and before it
+/// synced the directory. Without this sync a loss of power could undo the rename.
+pub(crate) fn sync_existing_names(dir: &Path) -> Result<(), Fault> {
     if bug(Bug::FoundNamesNotSynced) {
         return Ok(());
     }
-    sync_folder(folder)
+    sync_directory(dir)
 }
 
-/// Syncs a folder, so that its directory entries survive a loss of power.
-pub(crate) fn sync_folder(folder: &Path) -> Result<(), Fault> {
-    OpenFolder::open(folder)?.sync()
+/// Syncs a directory, so that its entries survive a loss of power.
+pub(crate) fn sync_directory(dir: &Path) -> Result<(), Fault> {
+    OpenDirectory::open(dir)?.sync()
 }
 
-/// A folder that is kept open, so that it can be synced even while the process has no free file descriptor.
+/// A directory that is kept open, so that it can be synced even while the process has no free file descriptor.
 #[derive(Debug)]
-pub(crate) struct OpenFolder {
+pub(crate) struct OpenDirectory {
     path: PathBuf,
     file: File,
 }
 
-impl OpenFolder {
+impl OpenDirectory {
     pub(crate) fn open(path: &Path) -> Result<Self, Fault> {
         let file = File::open(path).map_err(cannot("sync the directory", path))?;
         Ok(Self { path: path.to_owned(), file })
@@ -93,10 +90,10 @@ impl OpenFolder {
         &self.path
     }
 
-    /// Returns when the directory entries of the folder are on the disk.
+    /// Returns when the entries of the directory are on the disk.
     pub(crate) fn sync(&self) -> Result<(), Fault> {
         let synced = sync_file(&self.file);
-        point(Point::FolderSynced);
+        point(Point::DirectorySynced);
         synced.map_err(cannot("sync the directory", &self.path))
     }
 }
@@ -120,8 +117,8 @@ fn draft_of(path: &Path) -> PathBuf {
 #[derive(Debug)]
 pub(crate) struct FileDraft {
     path: PathBuf,
-    /// The parent folder. It is opened before the rename, so that the sync afterwards needs no new file descriptor.
-    folder: Option<OpenFolder>,
+    /// The parent directory. It is opened before the rename, so that the sync afterwards needs no new file descriptor.
+    dir: Option<OpenDirectory>,
 }
 
 impl FileDraft {
@@ -136,15 +133,15 @@ impl FileDraft {
             Ok(())
         };
         write().map_err(cannot("write", path))?;
-        Ok(Self { path: path.to_owned(), folder: path.parent().map(OpenFolder::open).transpose()? })
+        Ok(Self { path: path.to_owned(), dir: path.parent().map(OpenDirectory::open).transpose()? })
     }
 
-    /// Renames the temporary file to `path`, and syncs the folder. If this fails, the file may have either the old or
+    /// Renames the temporary file to `path`, and syncs the directory. If this fails, the file may have either the old or
     /// the new content after a loss of power.
     pub(crate) fn publish(self) -> Result<(), Fault> {
         fs::rename(draft_of(&self.path), &self.path).map_err(cannot("write", &self.path))?;
         point(Point::FileRenamed);
-        self.folder.map_or(Ok(()), |folder| folder.sync())
+        self.dir.map_or(Ok(()), |dir| dir.sync())
     }
 }
 
@@ -164,8 +161,8 @@ fn file_size_limit() -> u64 {
 }
 
 /// Fails if the file size limit of this process is below the maximum size of a Raft log file.
-pub(super) fn check_log(folder: &Path) -> Result<(), Fault> {
-    check(folder, LOG_FILE_BYTES_MAX, file_size_limit())
+pub(super) fn check_log(dir: &Path) -> Result<(), Fault> {
+    check(dir, LOG_FILE_BYTES_MAX, file_size_limit())
 }
 
 /// The size of the memory map for an LMDB file that has `in_file` bytes now: `map_bytes`, or less if the file size

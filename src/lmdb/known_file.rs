@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path, PathBuf};
 use std::{fs, io};
 
-/// The name of the lock file of a folder.
+/// The name of the lock file of a directory.
 pub(super) const LOCK: &str = "LOCK";
 
 /// A path at which the member expects a file when it restarts, and the identity of that file.
@@ -27,9 +27,9 @@ impl KnownFile {
         Self { identity: identity(path).ok(), ..Self::any_at(path) }
     }
 
-    /// The lock file of a folder that this process has locked.
-    pub(crate) fn lock_of(folder: &Path) -> Self {
-        Self::at(&folder.join(LOCK))
+    /// The lock file of a directory that this process has locked.
+    pub(crate) fn lock_of(dir: &Path) -> Self {
+        Self::at(&dir.join(LOCK))
     }
 
     /// Remembers only the path, so `check` accepts any file at that path, even a replacement.
@@ -40,7 +40,7 @@ impl KnownFile {
     /// Fails if the file at the path is missing or was replaced. Blocks while the disk stalls.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
-        // Skip the check in a simulation, which itself replaces files in the folders of its members.
+        // Skip the check in a simulation, which itself replaces files in the directories of its members.
         if crate::util::world::is_simulated() {
             return Ok(());
         }
@@ -57,7 +57,7 @@ impl KnownFile {
         }
     }
 
-    /// Builds the fault, with advice for the operator. `lost` is the file, or its topmost missing parent folder.
+    /// Builds the fault, with advice for the operator. `lost` is the file, or its topmost missing parent directory.
     fn fault(&self, lost: &Path, what: &str) -> Fault {
         let advice = if lost == self.path && lost.ends_with(LOCK) {
             "this file has no data, so if the other files are unchanged, start the member again"

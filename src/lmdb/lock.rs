@@ -1,12 +1,12 @@
-//! The lock of a data folder. It keeps out other processes, and other nodes of this process.
+//! The lock of a data directory. It keeps out other processes, and other nodes of this process.
 //!
 //! It is an operating system lock on the file `LOCK`. A forked child process shares the open file, and with it the
 //! lock, until the child calls `exec`. So:
-//! - the parent unlocks the file explicitly. If it only closed the file, the child's copy would keep the folder locked;
+//! - the parent unlocks the file explicitly. If it only closed the file, the child's copy would keep the directory locked;
 //! - the child never unlocks the file, because that would release the lock of the parent.
 
 use super::errors::{cannot, disk_fault};
-use super::files::{check_log, make_folder};
+use super::files::{check_log, make_directory};
 use super::known_file::{KnownFile, LOCK};
 use super::modes::private_file;
 use crate::error::Fault;
@@ -14,27 +14,27 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::process;
 
-/// Keeps other processes, and other nodes of this process, out of a data folder until it is dropped.
+/// Keeps other processes, and other nodes of this process, out of a data directory until it is dropped.
 #[derive(Debug)]
-pub(crate) struct FolderLock {
+pub(crate) struct DirectoryLock {
     file: File,
     known: KnownFile,
     /// The id of the process that took the lock.
     owner: u32,
 }
 
-impl FolderLock {
-    /// Takes the lock. Fails if another node has the folder open.
-    pub(crate) fn take(folder: &Path) -> Result<Self, Fault> {
-        check_log(folder)?;
-        make_folder(folder)?;
-        let path = folder.join(LOCK);
+impl DirectoryLock {
+    /// Takes the lock. Fails if another node has the directory open.
+    pub(crate) fn take(dir: &Path) -> Result<Self, Fault> {
+        check_log(dir)?;
+        make_directory(dir)?;
+        let path = dir.join(LOCK);
         let opened = private_file().create(true).truncate(false).write(true).open(&path);
-        let context = || format!("cannot write to {}", folder.display());
-        let file = opened.map_err(|error| disk_fault(context(), folder, error))?;
+        let context = || format!("cannot write to {}", dir.display());
+        let file = opened.map_err(|error| disk_fault(context(), dir, error))?;
         match file.try_lock() {
-            Ok(()) => Ok(Self { file, known: KnownFile::lock_of(folder), owner: process::id() }),
-            Err(TryLockError::WouldBlock) => Err(Fault::already_open(folder)),
+            Ok(()) => Ok(Self { file, known: KnownFile::lock_of(dir), owner: process::id() }),
+            Err(TryLockError::WouldBlock) => Err(Fault::already_open(dir)),
             Err(TryLockError::Error(error)) => Err(cannot("lock", &path)(error)),
         }
     }
@@ -45,7 +45,7 @@ impl FolderLock {
     }
 }
 
-impl Drop for FolderLock {
+impl Drop for DirectoryLock {
     fn drop(&mut self) {
         if self.owner == process::id() {
             // Ignore an error: closing the file also releases the lock, unless a forked child shares the file.
@@ -59,28 +59,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_locked_folder_cannot_be_locked_again_until_the_lock_is_dropped() {
-        let folder = tempfile::tempdir().unwrap();
-        let lock = FolderLock::take(folder.path()).unwrap();
-        assert!(FolderLock::take(folder.path()).is_err());
+    fn a_locked_directory_cannot_be_locked_again_until_the_lock_is_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = DirectoryLock::take(dir.path()).unwrap();
+        assert!(DirectoryLock::take(dir.path()).is_err());
         drop(lock);
-        FolderLock::take(folder.path()).unwrap();
+        DirectoryLock::take(dir.path()).unwrap();
     }
 
     /// The test simulates a forked child with a cloned file handle, which also shares the open file and its lock.
     #[test]
-    fn a_forked_child_neither_keeps_a_folder_locked_nor_unlocks_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let lock = FolderLock::take(folder.path()).unwrap();
+    fn a_forked_child_neither_keeps_a_directory_locked_nor_unlocks_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = DirectoryLock::take(dir.path()).unwrap();
         let file_of_child = || lock.file.try_clone().unwrap();
-        drop(FolderLock {
+        drop(DirectoryLock {
             file: file_of_child(),
             known: lock.known.clone(),
             owner: lock.owner + 1,
         });
-        assert!(FolderLock::take(folder.path()).is_err(), "the parent still has the folder");
+        assert!(DirectoryLock::take(dir.path()).is_err(), "the parent still has the directory");
         let _child = file_of_child();
         drop(lock);
-        FolderLock::take(folder.path()).unwrap();
+        DirectoryLock::take(dir.path()).unwrap();
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! All `unsafe` code of the crate is in this file. Opening an environment is unsafe because LMDB relies on three
 //! conditions:
-//! - no other program changes the file: [`FolderLock`] keeps other processes out;
+//! - no other program changes the file: [`DirectoryLock`] keeps other processes out;
 //! - this process does not open the file twice: heed refuses a second opening;
 //! - the file is on a local disk: the user must ensure this.
 //!
@@ -38,12 +38,12 @@ mod worker;
 
 pub(crate) use errors::{Failure, cannot, disk_fault, failed, lacks_descriptors};
 pub(crate) use files::{
-    DiskSpace, FileDraft, LOG_FILE_BYTES_MAX, MAP_STEP, OpenFolder, disk_space, make_folder,
-    open_files_limit, replace_file, sync_existing_names, sync_file, sync_folder,
+    DiskSpace, FileDraft, LOG_FILE_BYTES_MAX, MAP_STEP, OpenDirectory, disk_space, make_directory,
+    open_files_limit, replace_file, sync_directory, sync_existing_names, sync_file,
 };
 pub(crate) use known_file::KnownFile;
-pub(crate) use lock::FolderLock;
-pub(crate) use modes::{create_file, is_mount_point, private_file, private_folder};
+pub(crate) use lock::DirectoryLock;
+pub(crate) use modes::{create_file, is_mount_point, private_directory, private_file};
 pub(crate) use scan_marker::{ScanCount, ScanMarker, mark_full_scan};
 pub(crate) use worker::{Inbox, Worker};
 
@@ -69,7 +69,7 @@ pub(crate) type ReadTxn<'env> = heed::RoTxn<'env, WithoutTls>;
 /// A read transaction that keeps its environment open.
 pub(crate) type OwnedReadTxn = heed::RoTxn<'static, WithoutTls>;
 
-/// The name of a temporary subfolder. A new environment is created there, and then moved up to its final folder.
+/// The name of a temporary subdirectory. A new environment is created there, and then moved up to its final directory.
 const DRAFT: &str = "draft";
 
 /// The version of the bundled LMDB.
@@ -141,8 +141,8 @@ impl DataFile {
     }
 }
 
-/// Opens the environment in `folder`, and creates it if there is none.
-pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
+/// Opens the environment in `dir`, and creates it if there is none.
+pub(crate) fn open(dir: &Path, options: Options) -> Result<Env, Fault> {
     let version = heed::lmdb_version();
     if (version.major, version.minor, version.patch) != LMDB_VERSION {
         return Err(Fault::format(format!(
@@ -150,21 +150,21 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
             version.major, version.minor, version.patch
         )));
     }
-    make_folder(folder)?;
+    make_directory(dir)?;
     // A node of this process that has just shut down may still have the environment open, so wait for it to close.
     // Waiting is enough: no running node can have it open, because the node that calls `open` holds the lock of the
-    // data folder.
-    if !wait_until_closed(folder) {
-        return Err(Fault::already_open(folder));
+    // data directory.
+    if !wait_until_closed(dir) {
+        return Err(Fault::already_open(dir));
     }
-    let file = folder.join(DATA);
+    let file = dir.join(DATA);
     if !file.exists() && options.sync.is_durable() {
-        make_empty(folder, options)?;
+        make_empty(dir, options)?;
     } else if options.sync.is_durable() {
-        sync_existing_names(folder)?;
+        sync_existing_names(dir)?;
     }
-    scan_marker::check_pages(folder, &file)?;
-    let env = open_mapped(folder, options)?;
+    scan_marker::check_pages(dir, &file)?;
+    let env = open_mapped(dir, options)?;
     env.clear_stale_readers()?;
     // Tests without syncs and simulations open thousands of environments, and freeze no disk.
     let may_freeze = options.sync.is_durable() && !crate::util::world::is_simulated();
@@ -201,15 +201,15 @@ fn detach_reader_table(env: Env) -> Result<Env, Fault> {
     Ok(env)
 }
 
-/// Creates an empty environment in a temporary folder, and moves the complete file to `folder`. If LMDB created the
+/// Creates an empty environment in a temporary directory, and moves the complete file to `dir`. If LMDB created the
 /// file in place, a loss of power could leave an incomplete file, which the next start could not tell from a damaged
 /// file that held data.
-fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
-    let draft = folder.join(DRAFT);
+fn make_empty(dir: &Path, options: Options) -> Result<(), Fault> {
+    let draft = dir.join(DRAFT);
     let fault = cannot("make", &draft);
     // Remove the incomplete draft that an earlier, interrupted attempt may have left.
     remove_if_there(&draft).map_err(fault)?;
-    modes::private_folder().create(&draft).map_err(fault)?;
+    modes::private_directory().create(&draft).map_err(fault)?;
     // The temporary environment has no readers, so the smallest reader table is enough.
     let env = open_mapped(&draft, Options { readers: 1, ..options })?;
     force_sync(&env)?;
@@ -217,41 +217,41 @@ fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
         return Err(Fault::already_open(&draft));
     }
     point(Point::EnvDrafted);
-    fs::rename(draft.join(DATA), folder.join(DATA)).map_err(fault)?;
+    fs::rename(draft.join(DATA), dir.join(DATA)).map_err(fault)?;
     point(Point::EnvRenamed);
     remove_if_there(&draft).map_err(fault)?;
-    sync_folder(folder)
+    sync_directory(dir)
 }
 
-fn remove_if_there(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
+fn remove_if_there(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Removes an environment's folder. If that fails (e.g. no free file descriptor), deletes its files by name.
-pub(crate) fn remove(folder: &Path) -> io::Result<()> {
-    fs::remove_dir_all(folder).or_else(|error| {
-        let remove_by_names = |folder: &Path| {
+/// Removes an environment's directory. If that fails (e.g. no free file descriptor), deletes its files by name.
+pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+    fs::remove_dir_all(dir).or_else(|error| {
+        let remove_by_names = |dir: &Path| {
             for name in [DATA, readers::TABLE, scan_marker::WALK] {
-                let _ = fs::remove_file(folder.join(name));
+                let _ = fs::remove_file(dir.join(name));
             }
-            fs::remove_dir(folder)
+            fs::remove_dir(dir)
         };
-        let _ = remove_by_names(&folder.join(DRAFT));
-        remove_by_names(folder).map_err(|_| error)
+        let _ = remove_by_names(&dir.join(DRAFT));
+        remove_by_names(dir).map_err(|_| error)
     })
 }
 
 /// Opens an environment. If the process has too little address space, the map is smaller than `options.map_bytes`.
-fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
-    readers::reserve(folder, options.readers)?;
-    let file = folder.join(DATA);
+fn open_mapped(dir: &Path, options: Options) -> Result<Env, Fault> {
+    readers::reserve(dir, options.readers)?;
+    let file = dir.join(DATA);
     let in_file = fs::metadata(&file).map_or(0, |found| found.len());
     let mut map_bytes = files::map_within(&file, in_file, options.map_bytes)?;
     loop {
-        match open_once(folder, Options { map_bytes, ..options }) {
+        match open_once(dir, Options { map_bytes, ..options }) {
             // The process has too little address space for the map, as may happen in a container or on a 32-bit system.
             // Retry with half the size.
             Err(heed::Error::Io(error))
@@ -260,11 +260,9 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
                 // Round down, so that the size stays a multiple of every page size.
                 map_bytes = map_bytes / 2 / MAP_STEP * MAP_STEP;
             }
-            Err(heed::Error::EnvAlreadyOpened) => return Err(Fault::already_open(folder)),
-            Err(heed::Error::Mdb(heed::MdbError::VersionMismatch))
-                if detached::is_marked(folder) =>
-            {
-                return Err(Fault::already_open(folder));
+            Err(heed::Error::EnvAlreadyOpened) => return Err(Fault::already_open(dir)),
+            Err(heed::Error::Mdb(heed::MdbError::VersionMismatch)) if detached::is_marked(dir) => {
+                return Err(Fault::already_open(dir));
             }
             Err(error) => return Err(errors::open_fault(&file, error)),
             Ok(env) => {
@@ -278,15 +276,15 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
     }
 }
 
-/// Waits until this process has no environment open in `folder`. Returns false if the time limit passes first.
-fn wait_until_closed(folder: &Path) -> bool {
-    closing_event(folder).is_none_or(|closing| closing.wait_timeout(tuning().lmdb_close_timeout))
+/// Waits until this process has no environment open in `dir`. Returns false if the time limit passes first.
+fn wait_until_closed(dir: &Path) -> bool {
+    closing_event(dir).is_none_or(|closing| closing.wait_timeout(tuning().lmdb_close_timeout))
 }
 
-/// The event that fires when the environment in `folder` closes; `None` if this process has none open there.
-fn closing_event(folder: &Path) -> Option<heed::EnvClosingEvent> {
+/// The event that fires when the environment in `dir` closes; `None` if this process has none open there.
+fn closing_event(dir: &Path) -> Option<heed::EnvClosingEvent> {
     // heed registers environments by their canonical path.
-    folder.canonicalize().ok().and_then(heed::env_closing_event)
+    dir.canonicalize().ok().and_then(heed::env_closing_event)
 }
 
 /// Returns when all commits are on the disk.
@@ -301,7 +299,7 @@ pub(crate) fn has_tables(env: &Env) -> bool {
 }
 
 #[expect(unsafe_code, reason = "the head of this file lists the conditions and how they are met")]
-fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
+fn open_once(dir: &Path, options: Options) -> heed::Result<Env> {
     let mut open = EnvOpenOptions::new().read_txn_without_tls();
     open.map_size(options.map_bytes).max_dbs(options.tables).max_readers(options.readers);
     match options.sync {
@@ -320,7 +318,7 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
         },
     }
     // SAFETY: the three conditions at the head of this file hold.
-    unsafe { open.open(folder) }
+    unsafe { open.open(dir) }
 }
 
 /// Sets the close-on-exec flag of LMDB's data file. Otherwise child processes would inherit the open file, and its disk
@@ -383,20 +381,20 @@ pub(crate) fn process_id() -> u32 {
     std::process::id()
 }
 
-/// Copies the file of an environment into `folder`. No write transaction may run meanwhile. On a copy-on-write file
+/// Copies the file of an environment into `dir`. No write transaction may run meanwhile. On a copy-on-write file
 /// system the copy may share the blocks of the original, and then takes almost no time or space.
-pub(crate) fn copy_file(env: &Env, folder: &Path) -> Result<(), Fault> {
-    make_folder(folder)?;
-    let copy = folder.join(DATA);
+pub(crate) fn copy_file(env: &Env, dir: &Path) -> Result<(), Fault> {
+    make_directory(dir)?;
+    let copy = dir.join(DATA);
     fs::copy(env.path().join(DATA), &copy).map(drop).map_err(cannot("copy the state to", &copy))
 }
 
-/// Whether no environment is open in `folder`, in this process.
-pub(crate) fn is_closed(folder: &Path) -> bool {
-    closing_event(folder).is_none()
+/// Whether no environment is open in `dir`, in this process.
+pub(crate) fn is_closed(dir: &Path) -> bool {
+    closing_event(dir).is_none()
 }
 
-/// Waits until all clones of the environment and all read transactions are dropped, so that the folder can be opened
+/// Waits until all clones of the environment and all read transactions are dropped, so that the directory can be opened
 /// again. Returns whether that happened within `limit`.
 pub(crate) fn close(env: Env, limit: Duration) -> bool {
     env.prepare_for_closing().wait_timeout(limit)
@@ -410,12 +408,12 @@ mod tests {
         Options { map_bytes: 16 << 20, tables: 1, readers: 8, sync: Sync::LastCommitMayBeLost };
 
     #[test]
-    fn opening_an_environment_twice_fails_with_an_error_that_names_the_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = open(folder.path(), SMALL).unwrap();
-        let text = open(folder.path(), SMALL).unwrap_err().to_string();
-        assert!(text.contains(&*folder.path().to_string_lossy()), "{text}");
+    fn opening_an_environment_twice_fails_with_an_error_that_names_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = open(dir.path(), SMALL).unwrap();
+        let text = open(dir.path(), SMALL).unwrap_err().to_string();
+        assert!(text.contains(&*dir.path().to_string_lossy()), "{text}");
         assert!(close(first, Duration::from_secs(5)));
-        open(folder.path(), SMALL).unwrap();
+        open(dir.path(), SMALL).unwrap();
     }
 }

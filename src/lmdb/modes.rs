@@ -1,4 +1,4 @@
-//! Creates files and folders that other users cannot read, whatever the umask.
+//! Creates files and directories that other users cannot read, whatever the umask.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io;
@@ -17,23 +17,23 @@ pub(crate) fn create_file(path: &Path) -> io::Result<File> {
     private_file().write(true).create(true).truncate(true).open(path)
 }
 
-/// Makes folders that only their owner may enter.
-pub(crate) fn private_folder() -> DirBuilder {
+/// Makes directories that only their owner may enter.
+pub(crate) fn private_directory() -> DirBuilder {
     let mut builder = DirBuilder::new();
     builder.mode(0o700);
     builder
 }
 
-/// `metadata` is that of `folder`.
-pub(crate) fn is_mount_point(folder: &Path, metadata: &Metadata) -> io::Result<bool> {
+/// `metadata` is that of `dir`.
+pub(crate) fn is_mount_point(dir: &Path, metadata: &Metadata) -> io::Result<bool> {
     // A bind mount can be on the device of its parent.
     #[cfg(target_os = "linux")]
     {
         use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-        let found = statx(CWD, folder, AtFlags::empty(), StatxFlags::empty());
+        let found = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty());
         if found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)) {
             return Ok(true);
         }
     }
-    Ok(fs::metadata(folder.join(".."))?.dev() != metadata.dev())
+    Ok(fs::metadata(dir.join(".."))?.dev() != metadata.dev())
 }

@@ -36,12 +36,12 @@ pub(super) fn table_bytes(readers: u32) -> usize {
     ((readers as usize + HEAD_SLOTS) * SLOT_BYTES).next_multiple_of(STEP)
 }
 
-/// Makes sure that no reader of the environment in `folder` needs new disk space.
+/// Makes sure that no reader of the environment in `dir` needs new disk space.
 ///
 /// This process must not have the environment open. This function opens and closes `lock.mdb`, and closing any
 /// descriptor of a file releases all POSIX locks that the process holds on that file, including those of LMDB.
-pub(super) fn reserve(folder: &Path, readers: u32) -> Result<(), Fault> {
-    let (path, needed) = (folder.join(TABLE), table_bytes(readers));
+pub(super) fn reserve(dir: &Path, readers: u32) -> Result<(), Fault> {
+    let (path, needed) = (dir.join(TABLE), table_bytes(readers));
     let write = || -> io::Result<()> {
         let mut options = File::options();
         // Only the owner may read and write the file, as when LMDB creates the file.
@@ -110,60 +110,60 @@ mod tests {
         Options { map_bytes: 16 << 20, tables: 1, readers: 1000, sync: Sync::LastCommitMayBeLost };
 
     /// Opens and closes the environment; returns the number of readers that it allowed.
-    fn open_and_close(folder: &Path, options: Options) -> u32 {
-        let env = open(folder, options).unwrap();
+    fn open_and_close(dir: &Path, options: Options) -> u32 {
+        let env = open(dir, options).unwrap();
         let readers = env.max_readers();
         assert!(close(env, Duration::from_secs(5)));
         readers
     }
 
     #[track_caller]
-    fn assert_no_holes(folder: &Path, readers: u32) {
-        let found = fs::metadata(folder.join(TABLE)).unwrap();
+    fn assert_no_holes(dir: &Path, readers: u32) {
+        let found = fs::metadata(dir.join(TABLE)).unwrap();
         assert!(found.len() >= table_bytes(readers) as u64, "LMDB has made it shorter");
         assert!(found.blocks() * 512 >= found.len(), "{} blocks", found.blocks());
     }
 
     #[test]
     fn opening_an_environment_allocates_disk_space_for_the_whole_reader_table() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(open_and_close(folder.path(), OPTIONS) >= OPTIONS.readers);
-        assert_no_holes(folder.path(), OPTIONS.readers);
+        let dir = tempfile::tempdir().unwrap();
+        assert!(open_and_close(dir.path(), OPTIONS) >= OPTIONS.readers);
+        assert_no_holes(dir.path(), OPTIONS.readers);
         // The table grows with the number of readers.
         let more = Options { readers: 3000, ..OPTIONS };
-        assert!(open_and_close(folder.path(), more) >= more.readers);
-        assert_no_holes(folder.path(), more.readers);
+        assert!(open_and_close(dir.path(), more) >= more.readers);
+        assert_no_holes(dir.path(), more.readers);
         // Replace the table with a sparse file, such as LMDB creates on its own.
-        let table = folder.path().join(TABLE);
+        let table = dir.path().join(TABLE);
         fs::remove_file(&table).unwrap();
         File::create(&table).unwrap().set_len(1 << 16).unwrap();
         assert_eq!(fs::metadata(&table).unwrap().blocks(), 0, "the file is sparse");
-        assert!(open_and_close(folder.path(), OPTIONS) >= OPTIONS.readers);
-        assert_no_holes(folder.path(), OPTIONS.readers);
+        assert!(open_and_close(dir.path(), OPTIONS) >= OPTIONS.readers);
+        assert_no_holes(dir.path(), OPTIONS.readers);
     }
 
     /// Another process may be changing the table, and a rewrite could undo that change.
     #[test]
     #[cfg(target_os = "linux")]
     fn a_fully_allocated_reader_table_file_is_not_rewritten() {
-        let folder = tempfile::tempdir().unwrap();
-        open_and_close(folder.path(), OPTIONS);
-        let table = folder.path().join(TABLE);
+        let dir = tempfile::tempdir().unwrap();
+        open_and_close(dir.path(), OPTIONS);
+        let table = dir.path().join(TABLE);
         let changed = || fs::metadata(&table).unwrap().modified().unwrap();
         let long_ago = std::time::UNIX_EPOCH + Duration::from_secs(1);
         File::options().write(true).open(&table).unwrap().set_modified(long_ago).unwrap();
-        reserve(folder.path(), OPTIONS.readers).unwrap();
+        reserve(dir.path(), OPTIONS.readers).unwrap();
         assert_eq!(changed(), long_ago);
-        reserve(folder.path(), 2 * OPTIONS.readers).unwrap();
+        reserve(dir.path(), 2 * OPTIONS.readers).unwrap();
         assert!(changed() > long_ago, "it grows");
     }
 
     #[test]
     fn allocating_disk_space_for_the_reader_table_keeps_its_content() {
-        let folder = tempfile::tempdir().unwrap();
-        let table = folder.path().join(TABLE);
+        let dir = tempfile::tempdir().unwrap();
+        let table = dir.path().join(TABLE);
         fs::write(&table, [7; 5000]).unwrap();
-        reserve(folder.path(), 1000).unwrap();
+        reserve(dir.path(), 1000).unwrap();
         let written = fs::read(&table).unwrap();
         assert_eq!(written.len(), table_bytes(1000));
         assert!(written[..5000].iter().all(|byte| *byte == 7));

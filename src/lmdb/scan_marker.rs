@@ -35,8 +35,8 @@ const DAMAGED: u64 = 2;
 
 /// Checks the pages of a file before LMDB maps it. If the marker says that a page may be damaged, the check covers
 /// every page of a file of any size.
-pub(super) fn check_pages(folder: &Path, file: &Path) -> Result<(), Fault> {
-    let marker = folder.join(WALK);
+pub(super) fn check_pages(dir: &Path, file: &Path) -> Result<(), Fault> {
+    let marker = dir.join(WALK);
     let mark = |length| File::options().write(true).open(&marker).and_then(|it| it.set_len(length));
     let marked = fs::metadata(&marker).ok().map(|found| found.len());
     let is_suspect = matches!(marked, Some(SCANNING | DAMAGED));
@@ -107,9 +107,9 @@ mod tests {
     /// Without the check of all pages, a damaged page could kill the process again after each start.
     #[test]
     fn a_crash_during_a_full_scan_makes_the_next_start_check_all_pages() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let options = Options { map_bytes: 512 << 20, ..SMALL };
-        let env = open(folder.path(), options).unwrap();
+        let env = open(dir.path(), options).unwrap();
         let made = env.create_databases_and_commit(env.write_txn().unwrap(), |opener, txn| {
             let table: heed::Database<'_, heed::types::Bytes, heed::types::Bytes> =
                 opener.create_database(txn, Some("t"))?;
@@ -120,12 +120,12 @@ mod tests {
         let running = ScanCount::default();
         let (one, other) = (mark_full_scan(&env, &running), mark_full_scan(&env, &running));
         drop(one);
-        assert!(folder.path().join(WALK).exists(), "the other scan is running");
+        assert!(dir.path().join(WALK).exists(), "the other scan is running");
         drop(other);
-        assert!(!folder.path().join(WALK).exists());
+        assert!(!dir.path().join(WALK).exists());
         assert!(close(env, Duration::from_secs(5)));
         // Make the file so large that `open` checks its pages only if the marker is set.
-        let path = folder.path().join(DATA);
+        let path = dir.path().join(DATA);
         File::options().write(true).open(&path).unwrap().set_len(300 << 20).unwrap();
         let file = File::options().read(true).write(true).open(&path).unwrap();
         let mut whole = vec![0; 1 << 16];
@@ -134,18 +134,18 @@ mod tests {
         // Damage the field of the page head that says where the page's free space begins.
         let at = at / 4096 * 4096 + 12;
         file.write_all_at(&[whole[at] ^ 0x80], at as u64).unwrap();
-        let env = open(folder.path(), options).unwrap();
+        let env = open(dir.path(), options).unwrap();
         let _crashed = std::mem::ManuallyDrop::new(mark_full_scan(&env, &running));
         assert!(close(env, Duration::from_secs(5)));
         for _ in 0..2 {
-            assert!(open(folder.path(), options).unwrap_err().is_of_tables());
+            assert!(open(dir.path(), options).unwrap_err().is_of_tables());
         }
         // If a process was killed during the full check, the next start does not repeat it.
-        fs::write(folder.path().join(WALK), [0]).unwrap();
-        assert!(close(open(folder.path(), options).unwrap(), Duration::from_secs(5)));
-        fs::write(folder.path().join(WALK), []).unwrap();
+        fs::write(dir.path().join(WALK), [0]).unwrap();
+        assert!(close(open(dir.path(), options).unwrap(), Duration::from_secs(5)));
+        fs::write(dir.path().join(WALK), []).unwrap();
         file.write_all_at(&whole[at..=at], at as u64).unwrap();
-        open(folder.path(), options).unwrap();
-        assert!(!folder.path().join(WALK).exists(), "an undamaged file needs no marker");
+        open(dir.path(), options).unwrap();
+        assert!(!dir.path().join(WALK).exists(), "an undamaged file needs no marker");
     }
 }

@@ -118,7 +118,7 @@ pub(crate) struct MemberParts {
     pub(crate) exits: ProcessExits,
     pub(crate) traffic: Traffic,
     pub(crate) client_slots: ClientSlots,
-    /// The folder of the log, if it is not in the data folder.
+    /// The directory of the log, if it is not in the data directory.
     pub(crate) log_dir: Option<PathBuf>,
     /// A request that takes at least this long is logged as slow.
     pub(crate) slow_request: Duration,
@@ -189,7 +189,7 @@ impl RaftMember {
                 };
                 refused.map_or_else(|| Error::from(Reason::Closed), Error::from)
             })?;
-            // Hold elections back until the check below has shown that this member's folder is not
+            // Hold elections back until the check below has shown that this member's directory is not
             // a copy. Wait for one answer of openraft, after which its metrics have the membership.
             raft.runtime_config().elect(false);
             reversions.follow(raft.server_metrics());

@@ -1,7 +1,7 @@
-//! Manages the folders that hold the states (LMDB environments) of a node, and the file that names the current state.
+//! Manages the directories that hold the states (LMDB environments) of a node, and the file that names the current state.
 //!
 //! A state is never replaced in place. LMDB can close an environment only after its last reader has ended, and loading
-//! a snapshot must not change the state that it replaces. Each state therefore has a numbered folder, and a small file
+//! a snapshot must not change the state that it replaces. Each state therefore has a numbered directory, and a small file
 //! names the current one.
 //!
 //! ```text
@@ -15,14 +15,14 @@
 //! Invariants
 //! - A state is complete and durable before `CURRENT` names it. `CURRENT` has a checksum, because a starting node
 //!   deletes all states but the named one: with a damaged name it would delete the current state.
-//! - A process never gives a new state a number that it has already used or found in the same data folder. A node can
-//!   still be deleting a state minutes after its shutdown. If a new node in the same process and folder reused the
+//! - A process never gives a new state a number that it has already used or found in the same data directory. A node can
+//!   still be deleting a state minutes after its shutdown. If a new node in the same process and directory reused the
 //!   number, the old node would delete the new node's state.
 //! - Only one draft at a time is *published* (made the current state). The code that uses this module must ensure this.
-//! - A folder with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If the
+//! - A directory with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If the
 //!   node started with an empty state instead, the member would lack entries that it has acknowledged to its group.
 //! - `RESTORING` exists before the first restored file and is removed when all of them are durable. A node refuses a
-//!   folder that contains `RESTORING`.
+//!   directory that contains `RESTORING`.
 //! - `UNTRUSTED` is removed only after `CURRENT` names another state.
 
 use crate::error::{Fault, Reason};
@@ -39,41 +39,41 @@ use std::sync::{Arc, Mutex};
 const CURRENT: &str = "CURRENT";
 const PREFIX: &str = "state-";
 const FIRST: u64 = 1;
-/// The folder number of a restored state. It is not 1, so that losing a restored state is reported as an error. A
+/// The directory number of a restored state. It is not 1, so that losing a restored state is reported as an error. A
 /// missing state 1 is tolerated, because a new node can crash between writing `CURRENT` and creating that state.
 const RESTORED: u64 = FIRST + 1;
 const MARK: &str = "RESTORING";
 const UNTRUSTED: &str = "UNTRUSTED";
 /// The suffix of a temporary file. To replace a file atomically, the temporary file is written and then renamed.
 const DRAFT: &str = "draft";
-/// The name of the Raft log's folder, or of a file that points to a log stored elsewhere. Another module creates it.
+/// The name of the Raft log's directory, or of a file that points to a log stored elsewhere. Another module creates it.
 const LOG: &str = "raft";
 /// Other names that belong to the Raft log. The operator renames `raft` to `raft.move` to ask the node to move the log.
-/// If the user has configured a separate folder for the log, the log is in its subfolder `raft-log`.
+/// If the user has configured a separate directory for the log, the log is in its subdirectory `raft-log`.
 const OTHER_LOGS: [&str; 2] = ["raft.move", "raft-log"];
 
-/// The highest state number that this process has used in each data folder. A new node must not reuse a number while a
+/// The highest state number that this process has used in each data directory. A new node must not reuse a number while a
 /// stopped node may still be deleting the state with that number. This module cannot tell when the deletion ends, so it
 /// never removes an entry from this map. The entries are small.
 static GIVEN: Mutex<VecMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(VecMap::new());
 
-/// Returns the counter with the highest state number that this process has used in a folder. The counter is raised to
-/// at least `found`, the highest number among the states that are in the folder now.
-fn numbers_above(folder: &Path, found: u64) -> Result<Arc<AtomicU64>, Fault> {
-    let cannot = lmdb::cannot("open", folder);
-    let real = folder.canonicalize().map_err(cannot)?;
+/// Returns the counter with the highest state number that this process has used in a directory. The counter is raised to
+/// at least `found`, the highest number among the states that are in the directory now.
+fn numbers_above(dir: &Path, found: u64) -> Result<Arc<AtomicU64>, Fault> {
+    let cannot = lmdb::cannot("open", dir);
+    let real = dir.canonicalize().map_err(cannot)?;
     let mut given = GIVEN.lock().ignore_poison();
     let highest = given.get_or_default(real);
     highest.fetch_max(found, Ordering::SeqCst);
     Ok(Arc::clone(highest))
 }
 
-/// The numbered state folders in a node's data folder, and which of them is the current one.
+/// The numbered state directories in a node's data directory, and which of them is the current one.
 #[derive(Debug)]
 pub(crate) struct Generations {
-    folder: PathBuf,
+    dir: PathBuf,
     current: AtomicU64,
-    /// The highest state number that this process has used in the data folder.
+    /// The highest state number that this process has used in the data directory.
     highest: Arc<AtomicU64>,
     /// Whether there may be states that are older than the current one.
     has_older: AtomicBool,
@@ -102,19 +102,19 @@ impl PreparedState<'_> {
 
 impl Generations {
     /// Finds the current state and deletes all others.
-    pub(crate) fn open(folder: &Path) -> Result<Self, Fault> {
-        lmdb::make_folder(folder)?;
-        lmdb::sync_existing_names(folder)?;
-        Self::check_restored(folder)?;
-        let current = match read_current(folder)? {
+    pub(crate) fn open(dir: &Path) -> Result<Self, Fault> {
+        lmdb::make_directory(dir)?;
+        lmdb::sync_existing_names(dir)?;
+        Self::check_restored(dir)?;
+        let current = match read_current(dir)? {
             Some(current) => current,
-            None => create_current(folder)?,
+            None => create_current(dir)?,
         };
-        let highest = numbers(folder)?.last().copied().unwrap_or(current).max(current);
+        let highest = numbers(dir)?.last().copied().unwrap_or(current).max(current);
         let generations = Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             current: current.into(),
-            highest: numbers_above(folder, highest)?,
+            highest: numbers_above(dir, highest)?,
             has_older: false.into(),
         };
         generations.check_current()?;
@@ -122,26 +122,26 @@ impl Generations {
         Ok(generations)
     }
 
-    /// The folder of the current state, if that state exists. Changes nothing.
-    pub(crate) fn find_current(folder: &Path) -> Result<Option<PathBuf>, Fault> {
-        let current = read_current(folder)?.map(|number| folder.join(name(number)));
+    /// The directory of the current state, if that state exists. Changes nothing.
+    pub(crate) fn find_current(dir: &Path) -> Result<Option<PathBuf>, Fault> {
+        let current = read_current(dir)?.map(|number| dir.join(name(number)));
         Ok(current.filter(|state| state.join("data.mdb").exists()))
     }
 
-    /// The names in a data folder that belong to its member, or to an interrupted restore. Changes nothing.
-    pub(crate) fn files_of_member(folder: &Path) -> Result<Vec<String>, Fault> {
-        let mut names = names(folder)?;
+    /// The names in a data directory that belong to its member, or to an interrupted restore. Changes nothing.
+    pub(crate) fn files_of_member(dir: &Path) -> Result<Vec<String>, Fault> {
+        let mut names = names(dir)?;
         names.retain(|name| is_of_member(name) || name == MARK);
         Ok(names)
     }
 
-    /// Refuses a folder in which the restore of a backup was interrupted.
-    pub(crate) fn check_restored(folder: &Path) -> Result<(), Fault> {
-        let path = folder.join(MARK);
+    /// Refuses a directory in which the restore of a backup was interrupted.
+    pub(crate) fn check_restored(dir: &Path) -> Result<(), Fault> {
+        let path = dir.join(MARK);
         match path.try_exists() {
             Ok(false) => Ok(()),
             Ok(true) => {
-                let path = folder.display().to_string();
+                let path = dir.display().to_string();
                 Err(Fault::from_reason(Reason::RestoreInterrupted { path }))
             }
             Err(error) => Err(lmdb::cannot("read", &path)(error)),
@@ -150,7 +150,7 @@ impl Generations {
 
     /// The size and the free space of the disk, if they are known.
     pub(crate) fn disk(&self) -> Option<lmdb::DiskSpace> {
-        lmdb::disk_space(&self.folder)
+        lmdb::disk_space(&self.dir)
     }
 
     /// The free space of the disk, if it is known.
@@ -158,17 +158,17 @@ impl Generations {
         self.disk().map(|disk| disk.left)
     }
 
-    /// The data folder.
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    /// The data directory.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// The file `CURRENT`, as a handle with which a running node can notice that the file was deleted or moved.
     pub(crate) fn known_file(&self) -> lmdb::KnownFile {
-        lmdb::KnownFile::any_at(&self.folder.join(CURRENT))
+        lmdb::KnownFile::any_at(&self.dir.join(CURRENT))
     }
 
-    /// The folder of the current state.
+    /// The directory of the current state.
     pub(crate) fn current(&self) -> PathBuf {
         self.path(self.number())
     }
@@ -177,7 +177,7 @@ impl Generations {
         self.current.load(Ordering::SeqCst)
     }
 
-    /// The path for a new state. The folder does not exist yet.
+    /// The path for a new state. The directory does not exist yet.
     pub(crate) fn draft(&self) -> PathBuf {
         self.path(self.highest.fetch_add(1, Ordering::SeqCst) + 1)
     }
@@ -197,22 +197,22 @@ impl Generations {
         let number = number.filter(is_draft).ok_or_else(|| {
             Fault::assertion(format!("{} is no draft of this node", draft.display()))
         })?;
-        lmdb::sync_folder(draft)?;
-        lmdb::sync_folder(&self.folder)?;
+        lmdb::sync_directory(draft)?;
+        lmdb::sync_directory(&self.dir)?;
         let content = current_content(number);
-        let current = lmdb::FileDraft::write(&self.folder.join(CURRENT), content.as_bytes())?;
+        let current = lmdb::FileDraft::write(&self.dir.join(CURRENT), content.as_bytes())?;
         Ok(PreparedState { generations: self, number, current })
     }
 
     /// Marks the current state as untrusted, with a note for the next start. Another state must replace it before
     /// [`trust`](Self::trust) removes the mark.
     pub(crate) fn distrust(&self, note: &[u8]) -> Result<(), Fault> {
-        lmdb::replace_file(&self.folder.join(UNTRUSTED), note)
+        lmdb::replace_file(&self.dir.join(UNTRUSTED), note)
     }
 
     /// The note that `distrust` has stored in the file `UNTRUSTED`. `None` if the state is not marked as untrusted.
-    pub(crate) fn untrusted(folder: &Path) -> Result<Option<Vec<u8>>, Fault> {
-        let path = folder.join(UNTRUSTED);
+    pub(crate) fn untrusted(dir: &Path) -> Result<Option<Vec<u8>>, Fault> {
+        let path = dir.join(UNTRUSTED);
         match fs::read(&path) {
             Ok(note) => Ok(Some(note)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -222,13 +222,13 @@ impl Generations {
 
     /// Whether the current state is marked as untrusted.
     pub(crate) fn is_distrusted(&self) -> Result<bool, Fault> {
-        Self::untrusted(&self.folder).map(|note| note.is_some())
+        Self::untrusted(&self.dir).map(|note| note.is_some())
     }
 
     /// Removes the file `UNTRUSTED` after another state was published. If the node crashes before the removal, the next
     /// start replaces the state again.
     pub(crate) fn trust(&self) -> Result<(), Fault> {
-        remove_file(&self.folder, UNTRUSTED)
+        remove_file(&self.dir, UNTRUSTED)
     }
 
     /// Deletes the closed states that are older than the current one, and returns whether it deleted any. It leaves a
@@ -252,14 +252,14 @@ impl Generations {
     }
 
     fn path(&self, number: u64) -> PathBuf {
-        self.folder.join(name(number))
+        self.dir.join(name(number))
     }
 
-    /// Checks that the current state exists. Only state 1 of a new node may be missing, and only if the data folder has
+    /// Checks that the current state exists. Only state 1 of a new node may be missing, and only if the data directory has
     /// no other state.
     fn check_current(&self) -> Result<(), Fault> {
         let path = self.current();
-        let is_alone = || Ok::<_, Fault>(numbers(&self.folder)?.iter().all(|it| *it == FIRST));
+        let is_alone = || Ok::<_, Fault>(numbers(&self.dir)?.iter().all(|it| *it == FIRST));
         if path.join("data.mdb").exists() || self.number() == FIRST && is_alone()? {
             return Ok(());
         }
@@ -267,7 +267,7 @@ impl Generations {
     }
 
     fn remove_others(&self, mut which: impl FnMut(u64) -> bool) -> Result<(), Fault> {
-        for number in numbers(&self.folder)? {
+        for number in numbers(&self.dir)? {
             if number != self.number() && which(number) {
                 remove(&self.path(number))?;
             }
@@ -286,41 +286,41 @@ fn remove(path: &Path) -> Result<(), Fault> {
     }
 }
 
-/// A data folder into which a backup is being restored. The caller has locked it.
+/// A data directory into which a backup is being restored. The caller has locked it.
 #[derive(Debug)]
-pub(crate) struct RestoreFolder(PathBuf);
+pub(crate) struct RestoreDirectory(PathBuf);
 
-impl RestoreFolder {
-    /// Begins a restore. Fails if the folder has a member's data. First deletes any files of an interrupted restore.
-    pub(crate) fn begin(folder: &Path) -> Result<Self, Fault> {
-        let names = names(folder)?;
+impl RestoreDirectory {
+    /// Begins a restore. Fails if the directory has a member's data. First deletes any files of an interrupted restore.
+    pub(crate) fn begin(dir: &Path) -> Result<Self, Fault> {
+        let names = names(dir)?;
         let began = names.iter().any(|name| name == MARK);
         let is_in_the_way = |name: &&String| is_of_member(name) && !(began && is_restored(name));
         if let Some(name) = names.iter().filter(is_in_the_way).min() {
-            return Err(Fault::not_empty(folder, name));
+            return Err(Fault::not_empty(dir, name));
         }
-        let restoring = Self(folder.to_owned());
+        let restoring = Self(dir.to_owned());
         if began {
             restoring.clear()?;
         } else {
-            lmdb::replace_file(&folder.join(MARK), b"a backup is being restored here")?;
+            lmdb::replace_file(&dir.join(MARK), b"a backup is being restored here")?;
         }
         Ok(restoring)
     }
 
-    /// The path for the restored state. The folder does not exist yet.
+    /// The path for the restored state. The directory does not exist yet.
     pub(crate) fn state(&self) -> PathBuf {
         self.0.join(name(RESTORED))
     }
 
     /// Completes the restore: writes `CURRENT` and removes `RESTORING`. The restored state must be durable and closed.
     pub(crate) fn publish(self) -> Result<(), Fault> {
-        lmdb::sync_folder(&self.state())?;
+        lmdb::sync_directory(&self.state())?;
         write_current(&self.0, RESTORED)?;
         self.remove_mark()
     }
 
-    /// Cancels the restore and deletes its files. If this fails, `RESTORING` stays, so nodes still refuse the folder.
+    /// Cancels the restore and deletes its files. If this fails, `RESTORING` stays, so nodes still refuse the directory.
     pub(crate) fn abandon(self) {
         let _ = self.clear().and_then(|()| self.remove_mark());
     }
@@ -333,7 +333,7 @@ impl RestoreFolder {
                 if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             removed.map_err(lmdb::cannot("remove", &path))?;
         }
-        lmdb::sync_folder(&self.0)
+        lmdb::sync_directory(&self.0)
     }
 
     fn remove_mark(&self) -> Result<(), Fault> {
@@ -342,21 +342,21 @@ impl RestoreFolder {
 }
 
 /// Deletes a file durably.
-fn remove_file(folder: &Path, name: &str) -> Result<(), Fault> {
-    let path = folder.join(name);
+fn remove_file(dir: &Path, name: &str) -> Result<(), Fault> {
+    let path = dir.join(name);
     let tried = lmdb::cannot("remove", &path);
     fs::remove_file(&path).map_err(tried)?;
-    lmdb::sync_folder(folder)
+    lmdb::sync_directory(dir)
 }
 
-/// Whether a file or folder of this name is part of a member's data. A new member and a restore treat a data folder
+/// Whether a file or directory of this name is part of a member's data. A new member and a restore treat a data directory
 /// without such names as empty. Except for `RESTORING` and `*.draft`, other names belong to the user or the file system
 /// (`lost+found`, `.snapshot`), and this module never reads, changes or deletes them.
 fn is_of_member(text: &str) -> bool {
     [CURRENT, UNTRUSTED, LOG].contains(&text) || OTHER_LOGS.contains(&text) || parse(text).is_some()
 }
 
-/// Whether a restore creates a file or folder with this name.
+/// Whether a restore creates a file or directory with this name.
 fn is_restored(text: &str) -> bool {
     text == name(RESTORED) || text == CURRENT || text == draft_of(CURRENT)
 }
@@ -365,9 +365,9 @@ fn draft_of(name: &str) -> String {
     format!("{name}.{DRAFT}")
 }
 
-fn names(folder: &Path) -> Result<Vec<String>, Fault> {
-    let tried = lmdb::cannot("read", folder);
-    let entries = fs::read_dir(folder).map_err(tried)?;
+fn names(dir: &Path) -> Result<Vec<String>, Fault> {
+    let tried = lmdb::cannot("read", dir);
+    let entries = fs::read_dir(dir).map_err(tried)?;
     entries
         .map(|entry| Ok(entry.map_err(tried)?.file_name().to_string_lossy().into_owned()))
         .collect()
@@ -394,8 +394,8 @@ fn parse_current(text: &str) -> Option<u64> {
     parse(name).filter(|number| current_content(*number) == text)
 }
 
-fn read_current(folder: &Path) -> Result<Option<u64>, Fault> {
-    let path = folder.join(CURRENT);
+fn read_current(dir: &Path) -> Result<Option<u64>, Fault> {
+    let path = dir.join(CURRENT);
     match fs::read(&path) {
         Ok(text) => match parse_current(&String::from_utf8_lossy(&text)) {
             Some(number) => Ok(Some(number)),
@@ -406,26 +406,26 @@ fn read_current(folder: &Path) -> Result<Option<u64>, Fault> {
     }
 }
 
-fn write_current(folder: &Path, number: u64) -> Result<(), Fault> {
-    lmdb::replace_file(&folder.join(CURRENT), current_content(number).as_bytes())
+fn write_current(dir: &Path, number: u64) -> Result<(), Fault> {
+    lmdb::replace_file(&dir.join(CURRENT), current_content(number).as_bytes())
 }
 
 /// Writes `CURRENT` for a new node. It names the first state, which is created later.
-fn create_current(folder: &Path) -> Result<u64, Fault> {
-    if let Some(number) = numbers(folder)?.first() {
+fn create_current(dir: &Path) -> Result<u64, Fault> {
+    if let Some(number) = numbers(dir)?.first() {
         return Err(Fault::corrupt(format!(
             "{} has {} and no {CURRENT} that names it",
-            folder.display(),
+            dir.display(),
             name(*number)
         )));
     }
-    write_current(folder, FIRST)?;
+    write_current(dir, FIRST)?;
     Ok(FIRST)
 }
 
-/// The numbers of all states in a folder, in ascending order.
-fn numbers(folder: &Path) -> Result<Vec<u64>, Fault> {
-    let mut found: Vec<u64> = names(folder)?.iter().filter_map(|name| parse(name)).collect();
+/// The numbers of all states in a directory, in ascending order.
+fn numbers(dir: &Path) -> Result<Vec<u64>, Fault> {
+    let mut found: Vec<u64> = names(dir)?.iter().filter_map(|name| parse(name)).collect();
     found.sort_unstable();
     Ok(found)
 }
@@ -441,9 +441,9 @@ mod tests {
 
     #[test]
     fn after_a_restart_the_published_state_is_current_and_other_states_are_deleted() {
-        let folder = tempfile::tempdir().unwrap();
-        let states = Generations::open(folder.path()).unwrap();
-        assert_eq!(states.current(), folder.path().join("state-000001"));
+        let dir = tempfile::tempdir().unwrap();
+        let states = Generations::open(dir.path()).unwrap();
+        assert_eq!(states.current(), dir.path().join("state-000001"));
         fill(&states.current());
         let (refused, loaded, late) = (states.draft(), states.draft(), states.draft());
         [&refused, &loaded, &late].into_iter().for_each(|draft| fill(draft));
@@ -452,31 +452,27 @@ mod tests {
         assert!(states.remove_older().unwrap());
         assert!(!refused.exists() && loaded.exists() && late.exists());
 
-        let states = Generations::open(folder.path()).unwrap();
+        let states = Generations::open(dir.path()).unwrap();
         assert_eq!(states.current(), loaded);
         assert!(!late.exists());
-        assert_eq!(
-            states.draft(),
-            folder.path().join("state-000005"),
-            "a found number is not used"
-        );
-        Generations::open(folder.path()).unwrap();
+        assert_eq!(states.draft(), dir.path().join("state-000005"), "a found number is not used");
+        Generations::open(dir.path()).unwrap();
     }
 
-    /// A node can delete its draft minutes after its shutdown, so a new node in the folder must not reuse the number.
+    /// A node can delete its draft minutes after its shutdown, so a new node in the directory must not reuse the number.
     #[test]
-    fn a_state_number_is_not_reused_when_one_process_reopens_the_folder() {
-        let folder = tempfile::tempdir().unwrap();
+    fn a_state_number_is_not_reused_when_one_process_reopens_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
         let mut given = std::collections::BTreeSet::new();
-        // Both paths lead to the same folder.
-        let names = [folder.path().to_owned(), folder.path().join("other/..")];
-        fs::create_dir(folder.path().join("other")).unwrap();
+        // Both paths lead to the same directory.
+        let names = [dir.path().to_owned(), dir.path().join("other/..")];
+        fs::create_dir(dir.path().join("other")).unwrap();
         for life in 0..4 {
             let states = Generations::open(&names[life % 2]).unwrap();
             if life == 0 {
                 fill(&states.current());
             }
-            // Only the first draft gets a folder, which the next `Generations::open` finds and deletes. The second
+            // Only the first draft gets a directory, which the next `Generations::open` finds and deletes. The second
             // draft leaves nothing on disk, but its number must not be used again either.
             let drafts = [states.draft(), states.draft()];
             fill(&drafts[0]);
@@ -488,30 +484,30 @@ mod tests {
 
     #[test]
     fn an_unpublished_draft_does_not_replace_the_current_state() {
-        let folder = tempfile::tempdir().unwrap();
-        let states = Generations::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let states = Generations::open(dir.path()).unwrap();
         fill(&states.current());
         let draft = states.draft();
         fill(&draft);
-        fs::write(folder.path().join("CURRENT.draft"), "state-0000").unwrap();
-        fs::create_dir(folder.path().join("state-7")).unwrap();
-        let states = Generations::open(folder.path()).unwrap();
+        fs::write(dir.path().join("CURRENT.draft"), "state-0000").unwrap();
+        fs::create_dir(dir.path().join("state-7")).unwrap();
+        let states = Generations::open(dir.path()).unwrap();
         assert!(states.current().join("data.mdb").exists() && !draft.exists());
-        assert!(folder.path().join("state-7").exists(), "the name is not one of a state");
+        assert!(dir.path().join("state-7").exists(), "the name is not one of a state");
     }
 
     /// After a crash at any step, either the file `UNTRUSTED` still exists or the untrusted state has been replaced.
     #[test]
     fn the_untrusted_mark_survives_restarts_and_a_new_state_until_trust_is_called() {
-        let folder = tempfile::tempdir().unwrap();
-        let untrusted = || Generations::untrusted(folder.path()).unwrap();
-        let states = Generations::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let untrusted = || Generations::untrusted(dir.path()).unwrap();
+        let states = Generations::open(dir.path()).unwrap();
         fill(&states.current());
         assert_eq!(untrusted(), None);
         states.distrust(b"why").unwrap();
         let draft = states.draft();
         fill(&draft);
-        Generations::open(folder.path()).unwrap();
+        Generations::open(dir.path()).unwrap();
         assert_eq!(untrusted().as_deref(), Some(&b"why"[..]), "the draft was not named");
         fill(&draft);
         states.publish(&draft).unwrap();
@@ -520,7 +516,7 @@ mod tests {
             Some(&b"why"[..]),
             "it is named, and may go with the power"
         );
-        let states = Generations::open(folder.path()).unwrap();
+        let states = Generations::open(dir.path()).unwrap();
         assert_eq!(states.current(), draft);
         states.trust().unwrap();
         assert_eq!(untrusted(), None);
@@ -528,30 +524,30 @@ mod tests {
 
     #[test]
     fn a_missing_or_wrong_current_file_is_refused_and_the_state_is_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let states = Generations::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let states = Generations::open(dir.path()).unwrap();
         let draft = states.draft();
         fill(&draft);
         states.publish(&draft).unwrap();
         assert!(states.publish(&draft).is_err(), "published twice");
         assert!(states.publish(Path::new("elsewhere/state-000009")).is_err());
 
-        let current = folder.path().join(CURRENT);
+        let current = dir.path().join(CURRENT);
         fs::write(&current, "state-2").unwrap();
-        assert!(Generations::open(folder.path()).is_err());
+        assert!(Generations::open(dir.path()).is_err());
         // A name without a checksum is a valid format, but this name is not that of the published state.
         fs::write(&current, "state-000001").unwrap();
-        assert!(Generations::open(folder.path()).is_err());
+        assert!(Generations::open(dir.path()).is_err());
         for at in 0..current_content(2).len() * 8 {
             let mut flipped = current_content(2).into_bytes();
             flipped[at / 8] ^= 1 << (at % 8);
             fs::write(&current, flipped).unwrap();
-            assert!(Generations::open(folder.path()).is_err(), "bit {at}");
+            assert!(Generations::open(dir.path()).is_err(), "bit {at}");
         }
         fs::write(&current, "state-000003").unwrap();
-        assert!(Generations::open(folder.path()).is_err());
+        assert!(Generations::open(dir.path()).is_err());
         fs::remove_file(&current).unwrap();
-        assert!(Generations::open(folder.path()).is_err());
+        assert!(Generations::open(dir.path()).is_err());
         assert!(draft.join("data.mdb").exists(), "and nothing is lost");
     }
 
@@ -559,69 +555,69 @@ mod tests {
         result.unwrap_err().reason().clone()
     }
 
-    /// After a crash at any step, a node refuses the folder, and a restore can start again.
+    /// After a crash at any step, a node refuses the directory, and a restore can start again.
     #[test]
-    fn a_partly_restored_folder_is_refused_by_a_node() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().display().to_string();
+    fn a_partly_restored_directory_is_refused_by_a_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().display().to_string();
         let interrupted = Reason::RestoreInterrupted { path };
         for steps in 0..4 {
-            let restoring = RestoreFolder::begin(folder.path()).unwrap();
-            assert_eq!(names(folder.path()).unwrap(), [MARK], "what was left is gone");
+            let restoring = RestoreDirectory::begin(dir.path()).unwrap();
+            assert_eq!(names(dir.path()).unwrap(), [MARK], "what was left is gone");
             if steps > 0 {
                 fill(&restoring.state());
             }
             if steps > 1 {
-                fs::write(folder.path().join("CURRENT.draft"), "state-0").unwrap();
+                fs::write(dir.path().join("CURRENT.draft"), "state-0").unwrap();
             }
             if steps > 2 {
-                write_current(folder.path(), RESTORED).unwrap();
+                write_current(dir.path(), RESTORED).unwrap();
             }
-            assert_eq!(reason(Generations::open(folder.path())), interrupted);
+            assert_eq!(reason(Generations::open(dir.path())), interrupted);
         }
-        let restoring = RestoreFolder::begin(folder.path()).unwrap();
+        let restoring = RestoreDirectory::begin(dir.path()).unwrap();
         fill(&restoring.state());
         restoring.publish().unwrap();
-        let states = Generations::open(folder.path()).unwrap();
-        assert_eq!(states.current(), folder.path().join("state-000002"));
+        let states = Generations::open(dir.path()).unwrap();
+        assert_eq!(states.current(), dir.path().join("state-000002"));
         fs::remove_dir_all(states.current()).unwrap();
-        assert!(Generations::open(folder.path()).is_err(), "it is never made anew");
+        assert!(Generations::open(dir.path()).is_err(), "it is never made anew");
     }
 
     #[test]
-    fn a_restore_refuses_a_folder_with_member_data_and_names_the_conflicting_file() {
+    fn a_restore_refuses_a_directory_with_member_data_and_names_the_conflicting_file() {
         for name in ["state-000001", "state-000002", "CURRENT", "UNTRUSTED", "raft"] {
-            let folder = tempfile::tempdir().unwrap();
-            fs::write(folder.path().join("LOCK"), "").unwrap();
-            fs::write(folder.path().join(name), "of a member").unwrap();
-            let path = folder.path().display().to_string();
-            let refused = RestoreFolder::begin(folder.path()).unwrap_err();
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("LOCK"), "").unwrap();
+            fs::write(dir.path().join(name), "of a member").unwrap();
+            let path = dir.path().display().to_string();
+            let refused = RestoreDirectory::begin(dir.path()).unwrap_err();
             assert_eq!(*refused.reason(), Reason::FolderNotEmpty { path }, "{name}");
             assert!(refused.to_string().ends_with(&format!(": {name} is in the way")), "{refused}");
-            assert_eq!(fs::read(folder.path().join(name)).unwrap(), b"of a member");
-            assert!(!folder.path().join(MARK).exists());
+            assert_eq!(fs::read(dir.path().join(name)).unwrap(), b"of a member");
+            assert!(!dir.path().join(MARK).exists());
         }
     }
 
     #[test]
     fn a_repeated_restore_deletes_only_its_own_files() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mine = ["lost+found", "notes", "RESTORING2", "state-2", "state-000002.old"];
-        mine.iter().for_each(|name| fs::write(folder.path().join(name), "mine").unwrap());
-        fs::write(folder.path().join("RESTORING.draft"), "").unwrap();
-        fill(&RestoreFolder::begin(folder.path()).unwrap().state());
-        let restoring = RestoreFolder::begin(folder.path()).unwrap();
+        mine.iter().for_each(|name| fs::write(dir.path().join(name), "mine").unwrap());
+        fs::write(dir.path().join("RESTORING.draft"), "").unwrap();
+        fill(&RestoreDirectory::begin(dir.path()).unwrap().state());
+        let restoring = RestoreDirectory::begin(dir.path()).unwrap();
         assert!(!restoring.state().exists());
         fill(&restoring.state());
-        fs::create_dir(folder.path().join(LOG)).unwrap();
+        fs::create_dir(dir.path().join(LOG)).unwrap();
         assert!(
-            RestoreFolder::begin(folder.path()).is_err(),
-            "a member has begun to use the folder"
+            RestoreDirectory::begin(dir.path()).is_err(),
+            "a member has begun to use the directory"
         );
         assert!(restoring.state().exists());
-        fs::remove_dir(folder.path().join(LOG)).unwrap();
+        fs::remove_dir(dir.path().join(LOG)).unwrap();
         restoring.abandon();
-        let mut left = names(folder.path()).unwrap();
+        let mut left = names(dir.path()).unwrap();
         left.sort_unstable();
         assert_eq!(left, ["RESTORING2", "lost+found", "notes", "state-000002.old", "state-2"]);
     }

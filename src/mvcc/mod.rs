@@ -52,7 +52,7 @@
 //! | `view`, `read`, `page`, `events`, `lease_keys`, `row_cursor` | reads and watches |
 //! | `verify` | checks of a whole state |
 //! | `snapshot`, `backup`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
-//! | `generation` | the folders of several states next to each other |
+//! | `generation` | the directories of several states next to each other |
 
 mod apply;
 mod auth;
@@ -100,7 +100,7 @@ pub(crate) use excerpt::{
     ChangedRows, Excerpt, ExcerptOptions, LEASE_BYTES, TxnReach, keys_of_backup, merge_changes,
 };
 pub(crate) use first_revision::{hash_at_first_revision, set_first_revision};
-pub(crate) use generation::{Generations, RestoreFolder};
+pub(crate) use generation::{Generations, RestoreDirectory};
 pub(crate) use hash::HASH_FORMAT;
 pub(crate) use head::LeaseTime;
 pub(crate) use memtable::RecentFlushes;

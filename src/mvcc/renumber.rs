@@ -89,7 +89,7 @@ fn renumber_head(head: &mut Head, first: u64) -> i64 {
 }
 
 /// The parts of a restored state that depend on its first revision. Founders agree on the hash of
-/// the renumbered state before any of them changes its folder.
+/// the renumbered state before any of them changes its directory.
 #[derive(Debug)]
 pub(crate) struct RestoredOutline {
     pub(crate) earlier: EarlierRevisions,
@@ -109,10 +109,10 @@ impl RestoredOutline {
     }
 }
 
-/// The closed state of a data folder into which a backup was restored. All methods block.
+/// The closed state of a data directory into which a backup was restored. All methods block.
 #[derive(Debug)]
 pub(crate) struct RestoredState {
-    folder: PathBuf,
+    dir: PathBuf,
     map_bytes: usize,
 }
 
@@ -123,8 +123,8 @@ impl RestoredState {
         lmdb::replace_file(&state.join(BACKUP_REVISION), format!("{revision}\n").as_bytes())
     }
 
-    pub(crate) fn in_folder(data: &Path, map_bytes: usize) -> Result<Self, Fault> {
-        Ok(Self { folder: Generations::open(data)?.current(), map_bytes })
+    pub(crate) fn in_directory(data: &Path, map_bytes: usize) -> Result<Self, Fault> {
+        Ok(Self { dir: Generations::open(data)?.current(), map_bytes })
     }
 
     /// `None` unless the state is restored, and no group has used it.
@@ -147,7 +147,7 @@ impl RestoredState {
 
     fn revisions_before(&self, head: &Head) -> EarlierRevisions {
         let fallback = head.revision.get();
-        let text = std::fs::read_to_string(self.folder.join(BACKUP_REVISION)).unwrap_or_default();
+        let text = std::fs::read_to_string(self.dir.join(BACKUP_REVISION)).unwrap_or_default();
         let noted = text.strip_suffix('\n').and_then(|it| it.parse().ok());
         EarlierRevisions { last: noted.unwrap_or(fallback).min(fallback - 1), fallback }
     }
@@ -174,8 +174,8 @@ impl RestoredState {
     }
 
     fn with_store<T>(&self, work: impl FnOnce(&Store) -> Result<T, Fault>) -> Result<T, Fault> {
-        let store = Store::open(&self.folder, self.map_bytes)?;
+        let store = Store::open(&self.dir, self.map_bytes)?;
         let done = work(&store);
-        if store.close(CLOSE_LIMIT) { done } else { Err(Fault::already_open(&self.folder)) }
+        if store.close(CLOSE_LIMIT) { done } else { Err(Fault::already_open(&self.dir)) }
     }
 }

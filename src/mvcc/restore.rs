@@ -41,7 +41,7 @@ use crate::types::{BackupInfo, Revision};
 use heed::RwTxn;
 use std::path::Path;
 
-/// Loads a backup into a new environment. After an error the folder must be deleted.
+/// Loads a backup into a new environment. After an error the directory must be deleted.
 pub(crate) struct Restorer {
     env: lmdb::Env,
     tables: Tables,
@@ -62,20 +62,20 @@ impl std::fmt::Debug for Restorer {
 }
 
 impl Restorer {
-    /// Starts a restore in a folder that contains no state. The new revisions begin `gap` above those of the backup.
-    pub(crate) fn new(folder: &Path, map_bytes: usize, gap: u64) -> Result<Self, Fault> {
-        Self::new_with(folder, map_bytes, gap, lmdb::Sync::LastCommitMayBeLost)
+    /// Starts a restore in a directory that contains no state. The new revisions begin `gap` above those of the backup.
+    pub(crate) fn new(dir: &Path, map_bytes: usize, gap: u64) -> Result<Self, Fault> {
+        Self::new_with(dir, map_bytes, gap, lmdb::Sync::LastCommitMayBeLost)
     }
 
     pub(super) fn new_with(
-        folder: &Path,
+        dir: &Path,
         map_bytes: usize,
         gap: u64,
         sync: lmdb::Sync,
     ) -> Result<Self, Fault> {
         // Refuse a `gap` that is 0 or too large before any file is created.
         raised(0, gap)?;
-        let env = open_environment(folder, map_bytes, sync)?;
+        let env = open_environment(dir, map_bytes, sync)?;
         let tables = Tables::make(&env)?;
         let verifier = BackupVerifier::new();
         Ok(Self {

@@ -14,9 +14,9 @@
 //! omits rows that are compacted but not deleted yet. It checks each row, and a damaged one is reported as a fault of
 //! this member.
 //!
-//! [`SnapshotLoader`] writes a stream to a new folder and trusts nothing in it. [`SnapshotParser`] checks each row and
+//! [`SnapshotLoader`] writes a stream to a new directory and trusts nothing in it. [`SnapshotParser`] checks each row and
 //! the trailer. At the end, the hashes of the rows must add up to the hash in the *head*, the row of the table `meta`
-//! that holds the state's counters. Only then does the loader return a [`Store`]. A folder that is not complete is
+//! that holds the state's counters. Only then does the loader return a [`Store`]. A directory that is not complete is
 //! never opened ([`Generations`](super::Generations)).
 //!
 //! ```text
@@ -27,7 +27,7 @@
 //! A [backup](super::backup) is the same stream with an additional header in front.
 //!
 //! Invariants
-//! - The table `meta` is sent last, so that a partly loaded folder has no head and cannot be opened.
+//! - The table `meta` is sent last, so that a partly loaded directory has no head and cannot be opened.
 //! - The loader holds at most [`LOAD_BYTES`] and one row in memory. Each length is checked before memory is reserved
 //!   for it.
 //! - A row is returned only if its table is known, its checksum is right, its content is valid and its key is higher
@@ -242,7 +242,7 @@ impl std::fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
-/// Loads a stream into a new environment. After an error the folder must be deleted.
+/// Loads a stream into a new environment. After an error the directory must be deleted.
 pub(crate) struct SnapshotLoader {
     file: lmdb::DataFile,
     env: lmdb::Env,
@@ -260,17 +260,13 @@ impl std::fmt::Debug for SnapshotLoader {
 }
 
 impl SnapshotLoader {
-    /// Creates a loader that writes to `folder`, which must not contain a state yet.
-    pub(crate) fn new(folder: &Path, map_bytes: usize) -> Result<Self, Fault> {
-        Self::new_with(folder, map_bytes, lmdb::Sync::LastCommitMayBeLost)
+    /// Creates a loader that writes to `dir`, which must not contain a state yet.
+    pub(crate) fn new(dir: &Path, map_bytes: usize) -> Result<Self, Fault> {
+        Self::new_with(dir, map_bytes, lmdb::Sync::LastCommitMayBeLost)
     }
 
-    pub(super) fn new_with(
-        folder: &Path,
-        map_bytes: usize,
-        sync: lmdb::Sync,
-    ) -> Result<Self, Fault> {
-        let env = open_environment(folder, map_bytes, sync)?;
+    pub(super) fn new_with(dir: &Path, map_bytes: usize, sync: lmdb::Sync) -> Result<Self, Fault> {
+        let env = open_environment(dir, map_bytes, sync)?;
         let (file, tables) = (lmdb::DataFile::of(&env)?, Tables::make(&env)?);
         Ok(Self { file, env, tables, stream: SnapshotParser::new(), batch_bytes: LOAD_BYTES })
     }
@@ -324,7 +320,7 @@ impl SnapshotLoader {
     }
 }
 
-/// Marks a fault as coming from the new folder into which the snapshot is loaded. Without the mark, the member would
+/// Marks a fault as coming from the new directory into which the snapshot is loaded. Without the mark, the member would
 /// conclude that its current state is damaged.
 fn of_draft(error: LoadError) -> LoadError {
     match error {

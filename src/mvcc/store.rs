@@ -55,22 +55,18 @@ pub(crate) struct Store {
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Store").field("folder", &self.env.path()).finish_non_exhaustive()
+        f.debug_struct("Store").field("directory", &self.env.path()).finish_non_exhaustive()
     }
 }
 
 impl Store {
-    /// Opens the state in a folder. Creates an empty state if there is none.
-    pub(crate) fn open(folder: &Path, map_bytes: usize) -> Result<Self, Fault> {
-        Self::open_with(folder, map_bytes, lmdb::Sync::LastCommitMayBeLost)
+    /// Opens the state in a directory. Creates an empty state if there is none.
+    pub(crate) fn open(dir: &Path, map_bytes: usize) -> Result<Self, Fault> {
+        Self::open_with(dir, map_bytes, lmdb::Sync::LastCommitMayBeLost)
     }
 
-    pub(crate) fn open_with(
-        folder: &Path,
-        map_bytes: usize,
-        sync: lmdb::Sync,
-    ) -> Result<Self, Fault> {
-        let env = open_environment(folder, map_bytes, sync)?;
+    pub(crate) fn open_with(dir: &Path, map_bytes: usize, sync: lmdb::Sync) -> Result<Self, Fault> {
+        let env = open_environment(dir, map_bytes, sync)?;
         let (file, tables) = (lmdb::DataFile::of(&env)?, Tables::open(&env)?);
         Ok(Self::of(file, env, tables))
     }
@@ -81,7 +77,7 @@ impl Store {
     }
 
     /// Whether `self` and `other` are handles to the same tables. Comparing their paths is enough, because a node never
-    /// reuses a folder name.
+    /// reuses a directory name.
     pub(crate) fn is(&self, other: &Self) -> bool {
         self.env.path() == other.env.path()
     }
@@ -120,10 +116,10 @@ impl Store {
         lmdb::mark_full_scan(&self.env, &self.file.scans)
     }
 
-    /// Copies the file of the tables into the new folder `folder`, and opens the copy. No flush may run meanwhile.
-    pub(crate) fn copy_to(&self, folder: &Path, map_bytes: usize) -> Result<Self, Fault> {
-        lmdb::copy_file(&self.env, folder)?;
-        Self::open(folder, map_bytes)
+    /// Copies the file of the tables into the new directory `dir`, and opens the copy. No flush may run meanwhile.
+    pub(crate) fn copy_to(&self, dir: &Path, map_bytes: usize) -> Result<Self, Fault> {
+        lmdb::copy_file(&self.env, dir)?;
+        Self::open(dir, map_bytes)
     }
 
     /// Makes all flushes durable.
@@ -184,7 +180,7 @@ impl Store {
         Err(Fault::from_reason(Reason::TooManyRequests))
     }
 
-    /// Waits until all clones of the store and all views are dropped, so that the folder can be opened again. Returns
+    /// Waits until all clones of the store and all views are dropped, so that the directory can be opened again. Returns
     /// whether that happened within `limit`.
     pub(crate) fn close(self, limit: Duration) -> bool {
         lmdb::close(self.env, limit)
@@ -201,7 +197,7 @@ impl Drop for ViewPermit {
 }
 
 pub(super) fn open_environment(
-    folder: &Path,
+    dir: &Path,
     map_bytes: usize,
     sync: lmdb::Sync,
 ) -> Result<lmdb::Env, Fault> {
@@ -211,7 +207,7 @@ pub(super) fn open_environment(
         readers: VIEWS_MAX + READERS_SPARE,
         sync,
     };
-    lmdb::open(folder, options)
+    lmdb::open(dir, options)
 }
 
 /// Caches the head of the newest commit that a view has read, with the id of that commit. Reading the head for each

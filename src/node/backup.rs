@@ -1,10 +1,10 @@
-//! The backup API: writes backups of a running or stopped member, and restores them into the data folders of a new
+//! The backup API: writes backups of a running or stopped member, and restores them into the data directories of a new
 //! group.
 //!
 //! ```text
 //! node.backup(writer)  ────┬─▶  file  ─▶  Backup::inspect(file)
 //! Backup::from_folder(…)  ─┘     │
-//!                                └─▶  Backup::restore(file, folder)  on each founder  ─▶  Node::builder(folder).form(…)
+//!                                └─▶  Backup::restore(file, dir)  on each founder  ─▶  Node::builder(dir).form(…)
 //! ```
 //!
 //! The disk is never read on the caller's executor. `Node::backup` reads on the node's own runtime. `from_folder`,
@@ -67,9 +67,9 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let path = folder.path().join("backup");
-    /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let path = dir.path().join("backup");
+    /// # let node = quorate::Node::builder(dir.path().join("data")).solo().await?;
     /// node.client().put("greeting", "hello").await?;
     ///
     /// let mut file = tokio::fs::File::create(&path).await?;
@@ -133,10 +133,10 @@ fn not_written(error: io::Error) -> Error {
 
 /// Functions that inspect and restore the files which [`Node::backup`] writes, and that back up a stopped member.
 ///
-/// A backup is restored offline, into the data folder of each founder of a new group:
+/// A backup is restored offline, into the data directory of each founder of a new group:
 ///
-/// 1. Call [`Backup::restore`] with the same file on each host, with a new folder.
-/// 2. Start every founder with [`Node::builder`] on its folder, and [`form`](crate::NodeBuilder::form) as always.
+/// 1. Call [`Backup::restore`] with the same file on each host, with a new directory.
+/// 2. Start every founder with [`Node::builder`] on its directory, and [`form`](crate::NodeBuilder::form) as always.
 ///
 /// The new group has an id and a log of its own. It has all keys with their values, revisions, versions and leases. The
 /// leases get their full time to live when the group has its first Raft leader.
@@ -148,9 +148,9 @@ fn not_written(error: io::Error) -> Error {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let in_folder = |name: &str| folder.path().join(name);
-/// # let (path, old, new) = (in_folder("backup"), in_folder("old"), in_folder("new"));
+/// # let dir = tempfile::tempdir()?;
+/// # let in_directory = |name: &str| dir.path().join(name);
+/// # let (path, old, new) = (in_directory("backup"), in_directory("old"), in_directory("new"));
 /// use quorate::admin::Backup;
 /// use quorate::Node;
 ///
@@ -175,7 +175,7 @@ fn not_written(error: io::Error) -> Error {
 pub struct Backup;
 
 impl Backup {
-    /// Writes a backup from the folder of a member that is stopped, for the [recovery](crate::_docs::backup) of a
+    /// Writes a backup from the directory of a member that is stopped, for the [recovery](crate::_docs::backup) of a
     /// group that has lost its majority for good. It needs no network, and no option of the member except its
     /// [`log_dir`](crate::NodeBuilder::log_dir), if it has one.
     ///
@@ -185,7 +185,7 @@ impl Backup {
     /// writes new revisions, because a later leader may have used theirs for other writes.
     ///
     /// The member can still start in its old group afterwards, because the uncommitted writes are not applied to its
-    /// own state. They are applied to a temporary copy in the data folder, which can need as much disk space as the
+    /// own state. They are applied to a temporary copy in the data directory, which can need as much disk space as the
     /// state. The memory that is needed does not depend on the size of the state. The writer is flushed at the end, but
     /// not synced.
     ///
@@ -193,23 +193,23 @@ impl Backup {
     ///
     /// - [`Reason::AlreadyOpen`](crate::Reason::AlreadyOpen) if the member runs.
     /// - [`Reason::BadOption`](crate::Reason::BadOption) if `data_dir` holds no member of a group, or `log_dir` is not
-    ///   the folder of its log. A folder that does not exist is not created.
+    ///   the directory of its log. A directory that does not exist is not created.
     /// - [`Reason::Corrupt`](crate::Reason::Corrupt) if the log or the state is damaged, or the member has marked its
     ///   state for a repair.
-    /// - If a folder cannot be read or written, or `writer` fails.
+    /// - If a directory cannot be read or written, or `writer` fails.
     ///
     /// After an error, the written backup is incomplete, and cannot be restored.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves an incomplete backup. The temporary copy is deleted and the folder is released a
+    /// Dropping the future leaves an incomplete backup. The temporary copy is deleted and the directory is released a
     /// moment later. If the process ends before that, the next start or backup deletes the copy.
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let (data, path) = (folder.path().join("data"), folder.path().join("backup"));
+    /// # let dir = tempfile::tempdir()?;
+    /// # let (data, path) = (dir.path().join("data"), dir.path().join("backup"));
     /// use quorate::admin::Backup;
     /// use quorate::Node;
     ///
@@ -242,7 +242,7 @@ impl Backup {
             }
             writer.flush().await
         };
-        // Wait for the reading thread even if the writer fails, so that the folder is released when this function
+        // Wait for the reading thread even if the writer fails, so that the directory is released when this function
         // returns.
         let (info, written) = join(reading, writing).await;
         written.map_err(not_written).and(info)
@@ -269,9 +269,9 @@ impl Backup {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let path = folder.path().join("backup");
-    /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let path = dir.path().join("backup");
+    /// # let node = quorate::Node::builder(dir.path().join("data")).solo().await?;
     /// # let mut bytes = Vec::new();
     /// # let written = node.backup(&mut bytes).await?;
     /// # std::fs::write(&path, &bytes)?;
@@ -292,24 +292,24 @@ impl Backup {
         on_a_thread(move |go_on| running_member::inspect(&path, go_on)).await
     }
 
-    /// Restores a backup into the data folder of a founder.
+    /// Restores a backup into the data directory of a founder.
     ///
-    /// The folder must not contain data of a member. It is created if it does not exist. Other files in it, such as the
+    /// The directory must not contain data of a member. It is created if it does not exist. Other files in it, such as the
     /// `lost+found` of a new volume, stay as they are.
     ///
     /// When this call returns, the restored data survives a loss of power. If the restore is interrupted, a node
-    /// refuses to start on the folder, and you can restore into the same folder again.
+    /// refuses to start on the directory, and you can restore into the same directory again.
     ///
     /// # Errors
     ///
-    /// - [`Reason::FolderNotEmpty`](crate::Reason::FolderNotEmpty) if the folder contains a member's data. The error
+    /// - [`Reason::FolderNotEmpty`](crate::Reason::FolderNotEmpty) if the directory contains a member's data. The error
     ///   message names the file.
     /// - [`Reason::BackupDamaged`](crate::Reason::BackupDamaged) or
     ///   [`Reason::UnreadableFormat`](crate::Reason::UnreadableFormat), as for [`inspect`](Self::inspect).
-    /// - [`Reason::AlreadyOpen`](crate::Reason::AlreadyOpen) if a node or another restore uses the folder.
-    /// - If the file cannot be read, or the folder cannot be written.
+    /// - [`Reason::AlreadyOpen`](crate::Reason::AlreadyOpen) if a node or another restore uses the directory.
+    /// - If the file cannot be read, or the directory cannot be written.
     ///
-    /// After an error the restored part is deleted from the folder, if the disk allows it.
+    /// After an error the restored part is deleted from the directory, if the disk allows it.
     ///
     /// # Cancel safety
     ///
@@ -319,22 +319,22 @@ impl Backup {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let path = folder.path().join("backup");
-    /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let path = dir.path().join("backup");
+    /// # let node = quorate::Node::builder(dir.path().join("data")).solo().await?;
     /// # node.backup(&mut tokio::fs::File::create(&path).await?).await?;
     /// use quorate::admin::Backup;
     /// use quorate::Reason;
     ///
-    /// let data = folder.path().join("new");
+    /// let data = dir.path().join("new");
     /// Backup::restore(&path, &data).await?;
     ///
     /// let twice = Backup::restore(&path, &data).await.unwrap_err();
     /// assert!(matches!(twice.reason(), Reason::FolderNotEmpty { .. }));
     /// # Ok(()) }
     /// ```
-    pub async fn restore(path: impl AsRef<Path>, folder: impl AsRef<Path>) -> Result<Restored> {
-        restore(path.as_ref(), folder.as_ref(), RestoreOptions::default()).await
+    pub async fn restore(path: impl AsRef<Path>, dir: impl AsRef<Path>) -> Result<Restored> {
+        restore(path.as_ref(), dir.as_ref(), RestoreOptions::default()).await
     }
 
     /// Like [`restore`](Self::restore), but switches authentication off in the restored state. Users and roles
@@ -353,18 +353,17 @@ impl Backup {
     /// ```
     pub async fn restore_without_auth(
         path: impl AsRef<Path>,
-        folder: impl AsRef<Path>,
+        dir: impl AsRef<Path>,
     ) -> Result<Restored> {
         let options = RestoreOptions { disables_auth: true, ..Default::default() };
-        restore(path.as_ref(), folder.as_ref(), options).await
+        restore(path.as_ref(), dir.as_ref(), options).await
     }
 }
 
-async fn restore(path: &Path, folder: &Path, options: RestoreOptions) -> Result<Restored> {
-    let (path, folder) = (path.to_owned(), folder.to_owned());
+async fn restore(path: &Path, dir: &Path, options: RestoreOptions) -> Result<Restored> {
+    let (path, dir) = (path.to_owned(), dir.to_owned());
     let map_bytes = map_size::to_reserve(map_size::DEFAULT);
-    on_a_thread(move |go_on| running_member::restore(&path, &folder, options, map_bytes, go_on))
-        .await
+    on_a_thread(move |go_on| running_member::restore(&path, &dir, options, map_bytes, go_on)).await
 }
 
 /// Runs blocking work on a thread of its own. `work` can call its argument to ask whether it should continue: the

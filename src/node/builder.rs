@@ -33,7 +33,7 @@ pub(crate) struct ReplicaStart {
 
 /// How the member of a replica gets its identity.
 pub(crate) enum Entrance {
-    /// From the data folder, if that holds a member.
+    /// From the data directory, if that holds a member.
     Resume,
     /// As one of the founders in this record.
     Found(BootstrapRecord),
@@ -53,11 +53,11 @@ pub(crate) enum Entrance {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
+/// # let dir = tempfile::tempdir()?;
 /// use quorate::Node;
 /// use std::time::Duration;
 ///
-/// let node = Node::builder(folder.path())
+/// let node = Node::builder(dir.path())
 ///     .listen("127.0.0.1:0")
 ///     .group_name("jobs")
 ///     .heartbeat(Duration::from_millis(100))
@@ -74,8 +74,8 @@ pub(crate) enum Entrance {
 pub struct NodeBuilder(pub(crate) NodeOptions);
 
 impl Node {
-    /// Returns a builder for a node that keeps its data in the folder `data_dir`. A folder holds one member, and stores
-    /// its identity: a node that is restarted on the same folder is the same member.
+    /// Returns a builder for a node that keeps its data in the directory `data_dir`. A directory holds one member, and stores
+    /// its identity: a node that is restarted on the same directory is the same member.
     ///
     /// ```
     /// use quorate::Node;
@@ -90,19 +90,19 @@ impl Node {
 }
 
 impl NodeBuilder {
-    /// Keeps the log in a folder of its own, and not in the data folder. Every write waits for a sync of the log. If
+    /// Keeps the log in a directory of its own, and not in the data directory. Every write waits for a sync of the log. If
     /// the log is on a separate disk, that sync does not have to wait for writes to the state's file.
     ///
-    /// The first start ties the two folders to each other. From then on every start needs both. A start fails with
-    /// [`Reason::BadOption`] and changes nothing if this option is missing, or if the folder is empty, belongs to
+    /// The first start ties the two directories to each other. From then on every start needs both. A start fails with
+    /// [`Reason::BadOption`] and changes nothing if this option is missing, or if the directory is empty, belongs to
     /// another member, or is an older copy. The paths may change.
     /// [The manual](crate::_docs::storage#a-disk-for-the-log) says how a member moves its log.
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let (data, log) = (folder.path().join("data"), folder.path().join("log"));
+    /// # let dir = tempfile::tempdir()?;
+    /// # let (data, log) = (dir.path().join("data"), dir.path().join("log"));
     /// use quorate::Node;
     ///
     /// let node = Node::builder(&data).log_dir(&log).solo().await?;
@@ -422,18 +422,18 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// - If the folder is in use or damaged, has another format, or belongs to a member of a larger group.
+    /// - If the directory is in use or damaged, has another format, or belongs to a member of a larger group.
     /// - If the node cannot listen on its address.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the node a moment later. The folder can be used again.
+    /// Dropping the future stops the node a moment later. The directory can be used again.
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// let node = quorate::Node::builder(dir.path()).solo().await?;
     /// assert_eq!(node.status().leader, Some(node.id()));
     /// # node.shutdown().await?;
     /// # Ok(()) }
@@ -446,14 +446,14 @@ impl NodeBuilder {
     ///
     /// Pass the same addresses, including this node's own, on every founder. The first start waits until all founders
     /// are running. Later starts do not wait, and the group works as soon as a majority is running. At a later start the
-    /// addresses may be new, also all at once: a member is known by its folder, and finds the others through the list.
+    /// addresses may be new, also all at once: a member is known by its directory, and finds the others through the list.
     /// Until the group has answered its first request, it can still need each founder.
     ///
     /// The addresses may also be in one string, separated by commas or spaces, as in an environment variable. Different
     /// spellings are recognized: `http://A:7401/` is `a:7401`, and `localhost` is 127.0.0.1.
     ///
-    /// A founder with an empty folder asks the other founders whether the group exists. So a founder that has lost its
-    /// data founds a second group (split brain) if it is the only founder, or if the others have lost their folders
+    /// A founder with an empty directory asks the other founders whether the group exists. So a founder that has lost its
+    /// data founds a second group (split brain) if it is the only founder, or if the others have lost their directories
     /// too. To avoid that, switch from `form` to [`join`](Self::join) once the group has other members, and pass their
     /// addresses. If the node then loses its data, it joins as a new member.
     ///
@@ -461,27 +461,27 @@ impl NodeBuilder {
     ///
     /// - [`Reason::BadAddress`] if one of the addresses is not `host:port`, or other nodes cannot connect to it.
     /// - [`Reason::BadMembers`] if an address is in the list twice, or that of this node is missing. Also if the
-    ///   folder is a copy of the folder of a running member.
+    ///   directory is a copy of the directory of a running member.
     /// - [`Reason::FoundersDiffer`] if another founder has another list, or the group exists and this node is
     ///   not a member of it.
     ///   Also if not all founders have [restored](crate::admin::Backup::restore) the same backup.
-    /// - [`Reason::IncarnationRefused`] if the group exists, but this member founded it with a different data folder.
+    /// - [`Reason::IncarnationRefused`] if the group exists, but this member founded it with a different data directory.
     ///   A member that has lost its data has also lost its votes, so it must not come back under the same id.
     /// - [`Reason::Unreachable`], with the addresses, if the other founders do not answer within
     ///   [`patience`](Self::patience). Also if this member needs a copy of the state for a repair, and no other member
     ///   sends a copy in that time.
-    /// - [`Reason::Corrupt`] if the data in the folder is damaged. If only the state is damaged, the error message says
+    /// - [`Reason::Corrupt`] if the data in the directory is damaged. If only the state is damaged, the error message says
     ///   so, and the next start copies the state from another member.
-    /// - If the folder is in use or has another format, or the node cannot listen on its address.
+    /// - If the directory is in use or has another format, or the node cannot listen on its address.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the node a moment later. The folder can be used again.
+    /// Dropping the future stops the node a moment later. The directory can be used again.
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
+    /// # let dir = tempfile::tempdir()?;
     /// use quorate::Node;
     /// # let free = || { // the closed connection keeps the port from other tests, in TIME_WAIT
     /// #     let port = std::net::TcpListener::bind("127.0.0.1:0")?;
@@ -493,7 +493,7 @@ impl NodeBuilder {
     /// // Three members in one process, for this example. In production each has a process of its own.
     /// let member = |n: usize| {
     ///     let address = addresses[n].clone();
-    ///     Node::builder(folder.path().join(n.to_string())).listen(address).form(addresses.clone())
+    ///     Node::builder(dir.path().join(n.to_string())).listen(address).form(addresses.clone())
     /// };
     /// let (first, second, third) = futures::future::try_join3(member(0), member(1), member(2)).await?;
     ///
@@ -518,10 +518,10 @@ impl NodeBuilder {
     /// The node becomes a *learner* with a new id. It gets all data and answers clients, but has no vote until
     /// [`Client::promote_member`](crate::Client::promote_member) or
     /// [`Client::replace_member`](crate::Client::replace_member) makes it a voter. If a member has lost its data, start
-    /// it with an empty folder in this way, and let it replace the old member.
+    /// it with an empty directory in this way, and let it replace the old member.
     ///
     /// `seeds` are the addresses of members, written as for [`form`](Self::form). The address of this node may be among
-    /// them. A node whose folder already belongs to a member, founder or not, may have a new address. It uses the seeds
+    /// them. A node whose directory already belongs to a member, founder or not, may have a new address. It uses the seeds
     /// only to find members that have moved, or that have replaced those that it knows.
     ///
     /// The node needs the same [`heartbeat`](Self::heartbeat) as the group. If the node has a
@@ -532,24 +532,24 @@ impl NodeBuilder {
     ///
     /// - [`Reason::BadAddress`] if an address is not `host:port`, or the Raft leader cannot connect to the advertised
     ///   address of this node within [`patience`](Self::patience).
-    /// - [`Reason::BadMembers`] if there is no seed, the folder holds a restored backup, a copy of the folder is in use
+    /// - [`Reason::BadMembers`] if there is no seed, the directory holds a restored backup, a copy of the directory is in use
     ///   by another member, or another process answers at this node's address. The address of a member that is down may
     ///   be used again by its replacement.
     /// - [`Reason::FoundersDiffer`] if the group has another name, or was started with [`solo`](Self::solo) on an
     ///   address that others cannot connect to.
     /// - [`Reason::TimingDiffers`] if the group has another heartbeat.
     /// - [`Reason::Unreachable`], with the addresses, if no seed accepts the node within [`patience`](Self::patience).
-    /// - If the folder is in use, damaged or has another format, or the node cannot listen on its address.
+    /// - If the directory is in use, damaged or has another format, or the node cannot listen on its address.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the node a moment later. The folder can be used again, and the node then gets the same
+    /// Dropping the future stops the node a moment later. The directory can be used again, and the node then gets the same
     /// id.
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
+    /// # let dir = tempfile::tempdir()?;
     /// use quorate::Node;
     /// # let free = || { // the closed connection keeps the port from other tests, in TIME_WAIT
     /// #     let port = std::net::TcpListener::bind("127.0.0.1:0")?;
@@ -558,8 +558,8 @@ impl NodeBuilder {
     /// # };
     /// # let [first, second] = [free()?, free()?].map(|address| address.to_string());
     ///
-    /// let founder = Node::builder(folder.path().join("1")).listen(&first).form([&first]).await?;
-    /// let node = Node::builder(folder.path().join("2")).listen(&second).join([&first]).await?;
+    /// let founder = Node::builder(dir.path().join("1")).listen(&first).form([&first]).await?;
+    /// let node = Node::builder(dir.path().join("2")).listen(&second).join([&first]).await?;
     /// node.ready().await?;
     ///
     /// node.client().promote_member(node.id()).await?;

@@ -58,10 +58,10 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
+    /// # let dir = tempfile::tempdir()?;
     /// use quorate::{GroupEvent, Node};
     ///
-    /// let node = Node::builder(folder.path()).solo().await?;
+    /// let node = Node::builder(dir.path()).solo().await?;
     /// let mut events = node.events();
     /// assert!(matches!(events.recv().await, Some(GroupEvent::LeaderFound { .. })));
     ///

@@ -4,17 +4,17 @@
 //! Node ─┬─ tokio runtime of its own ─┬─ openraft, network, leases, reads
 //!       │                            └─ listener: gateway for clients, server for members
 //!       ├─ threads quorate-log, quorate-state and quorate-flush, which write to the disk
-//!       └─ data folder: LOCK · raft/ (log, vote, identity; or in `log_dir`) · state-000001/ · CURRENT
+//!       └─ data directory: LOCK · raft/ (log, vote, identity; or in `log_dir`) · state-000001/ · CURRENT
 //! ```
 //!
 //! A member has its own runtime, so it still answers heartbeats while the application blocks its own executor.
 //!
-//! [`Node::builder`] starts a node. The data folder holds the identity of the member, so a node that is started again
-//! on the same folder is the same member. [`Node::shutdown`] transfers the Raft leadership, and ends all threads, tasks
+//! [`Node::builder`] starts a node. The data directory holds the identity of the member, so a node that is started again
+//! on the same directory is the same member. [`Node::shutdown`] transfers the Raft leadership, and ends all threads, tasks
 //! and sockets of the node. Dropping a node ends its sessions, and is otherwise like a crash of its process. That is
 //! safe, because acknowledged writes are on the disk.
 //!
-//! Several nodes can run in one process, each with its own data folder.
+//! Several nodes can run in one process, each with its own data directory.
 
 mod authenticator;
 mod backup;
@@ -34,14 +34,14 @@ pub(crate) use builder::{Entrance, ReplicaStart, Start};
 pub(crate) use options::ListFunction;
 pub(crate) use options::mode::StartMode;
 pub use options::{NodeOptions, SecretText};
-pub(crate) use start::{Opened, lock_folder};
+pub(crate) use start::{Opened, lock_directory};
 pub(crate) use waiting::StartReporter;
 
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites, outage};
 use crate::error::{Error, Fault, Reason, Result};
-use crate::lmdb::FolderLock;
+use crate::lmdb::DirectoryLock;
 use crate::member::context::MemberContext;
 use crate::member::elections::hand_over;
 use crate::member::requests::gateway::Gateway;
@@ -86,14 +86,14 @@ const THREADS_STAY_FOR: Duration = Duration::from_secs(u32::MAX as u64);
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # tokio::runtime::Runtime::new()?.block_on(async {
-/// # let folder = tempfile::tempdir()?;
+/// # let dir = tempfile::tempdir()?;
 /// use quorate::Node;
 ///
-/// let node = Node::builder(folder.path()).solo().await?;
+/// let node = Node::builder(dir.path()).solo().await?;
 /// node.client().put("greeting", "hello").await?;
 /// node.shutdown().await?;
 ///
-/// let node = Node::builder(folder.path()).solo().await?; // the same member, with the same data
+/// let node = Node::builder(dir.path()).solo().await?; // the same member, with the same data
 /// let read = node.client().get("greeting").await?;
 /// assert_eq!(read.map(|kv| kv.value).as_deref(), Some(&b"hello"[..]));
 /// # node.shutdown().await?;
@@ -114,7 +114,7 @@ struct RunningNode {
     member: RaftMember,
     server: Option<Server>,
     handler: NodeHandler,
-    lock: Arc<FolderLock>,
+    lock: Arc<DirectoryLock>,
     /// The background tasks that end sessions when their process exits (see [`sessions`]), and a task that logs a
     /// warning if the node waits a long time for its first leader.
     session_tasks: Tasks,
@@ -129,8 +129,8 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// use quorate::ErrorKind;
     ///
     /// let client = node.client();
@@ -150,8 +150,8 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// println!("I am member {}", node.id());
     /// # Ok(()) }
     /// ```
@@ -166,8 +166,8 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// assert!(node.next_member_id() > node.id());
     /// # Ok(()) }
     /// ```
@@ -182,8 +182,8 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// let node = quorate::Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// let node = quorate::Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     /// let address = node.local_address().expect("it was told to listen");
     /// assert_ne!(address.port(), 0);
     /// # Ok(()) }
@@ -198,8 +198,8 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// assert_eq!(node.status().id, node.id());
     /// # Ok(()) }
     /// ```
@@ -214,7 +214,7 @@ impl Node {
     ///
     /// - If the node fails during the wait, the cause of that failure.
     /// - If so many voters refuse this node that the others cannot form a majority, the error that they return. Voters
-    ///   refuse a node whose folder belongs to another group, or whose [`heartbeat`](NodeBuilder::heartbeat) differs.
+    ///   refuse a node whose directory belongs to another group, or whose [`heartbeat`](NodeBuilder::heartbeat) differs.
     ///
     /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back. A
     /// member that is not ready five seconds after its start logs what it is waiting for.
@@ -226,8 +226,8 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// node.ready().await?;
     /// assert!(node.status().leader.is_some());
     /// # Ok(()) }
@@ -269,7 +269,7 @@ impl Node {
     ///
     /// A failed node no longer takes part in the group, but the application keeps running. Shut the node down and
     /// restart it. If its state was damaged or had diverged, the restart first copies the state from another member. If
-    /// the node fails again, replace its folder, and let it join as a new member.
+    /// the node fails again, replace its directory, and let it join as a new member.
     ///
     /// # Cancel safety
     ///
@@ -298,7 +298,7 @@ impl Node {
     /// # Errors
     ///
     /// If the files could not be closed within a few seconds, because something still reads from them. No data is lost.
-    /// The folder can be opened again after the process has ended.
+    /// The directory can be opened again after the process has ended.
     ///
     /// # Cancel safety
     ///
@@ -307,8 +307,8 @@ impl Node {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// node.shutdown().await?;
     /// # Ok(()) }
     /// ```
@@ -405,7 +405,7 @@ impl Drop for Node {
 }
 
 /// A guard that closes the state when the guard is dropped, unless the state is closed already. Clients share the state
-/// and may outlive the node, so they would otherwise keep the data folder open.
+/// and may outlive the node, so they would otherwise keep the data directory open.
 struct ReleaseState(Arc<State>);
 
 impl Drop for ReleaseState {
@@ -616,8 +616,8 @@ async fn unless_failed<T>(
     }
 }
 
-/// The folder of the Raft log inside the data folder `data`. It is used unless `log_dir` is set.
-fn log_folder(data: &Path) -> PathBuf {
+/// The directory of the Raft log inside the data directory `data`. It is used unless `log_dir` is set.
+fn log_directory(data: &Path) -> PathBuf {
     data.join("raft")
 }
 

@@ -4,11 +4,11 @@
 //!
 //! ```text
 //! this node ends ───▶ its sessions count as lost ─▶ revoke their leases
-//! this node starts ─▶ revoke the leases of earlier processes on this folder
+//! this node starts ─▶ revoke the leases of earlier processes on this directory
 //! ```
 //!
-//! It is safe to end the sessions of earlier processes: this process holds the lock on the data folder, so every
-//! earlier process that used the folder has exited.
+//! It is safe to end the sessions of earlier processes: this process holds the lock on the data directory, so every
+//! earlier process that used the directory has exited.
 
 use super::{Node, PrivateRuntime};
 use crate::client::Client;
@@ -75,7 +75,7 @@ async fn revoke_earlier_sessions(context: Arc<MemberContext>, client: Client) {
 }
 
 async fn try_to_revoke(context: &Arc<MemberContext>, client: &Client) -> Result<()> {
-    // Revoke the sessions in the local state now, and the rest after catching up. A node on a copy of this folder at
+    // Revoke the sessions in the local state now, and the rest after catching up. A node on a copy of this directory at
     // another address cannot revoke them, because a member forwards writes only after a leader has connected to it.
     let known = revoke_known(context, client).await?;
     let confirmed = context.read_index.confirm().await?;

@@ -1,9 +1,9 @@
-//! Starts a node: opens its data folder, reads its identity or else founds or joins a group, and begins to serve.
+//! Starts a node: opens its data directory, reads its identity or else founds or joins a group, and begins to serve.
 
 use super::builder::{Entrance, ReplicaStart, Start};
 use super::handler::NodeHandler;
 use super::waiting::{StartReporter, report_until_ready};
-use super::{Node, NodeOptions, PrivateRuntime, RunningNode, log_folder};
+use super::{Node, NodeOptions, PrivateRuntime, RunningNode, log_directory};
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Join, address};
 use crate::client::SharedWrites;
@@ -11,7 +11,7 @@ use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::{CallTarget, Service};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
-use crate::lmdb::{self, FolderLock};
+use crate::lmdb::{self, DirectoryLock};
 use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::member;
 use crate::member::bootstrap::join;
@@ -19,7 +19,7 @@ use crate::member::bootstrap::{BootstrapState, Founders, RestoredBase};
 use crate::member::integrity::repair::{RepairClient, StateRepair, distrust_damaged};
 use crate::member::requests::gateway::Gateway;
 use crate::member::running::{MemberParts, RaftMember};
-use crate::raft::folders::MemberFolders;
+use crate::raft::directories::MemberDirectories;
 use crate::raft::identity::{Base, BootstrapRecord, Identity, Records};
 use crate::raft::log::LogStore;
 use crate::raft::replication::addresses::Addresses;
@@ -36,13 +36,13 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// How long a start waits for the lock of the folder. The threads of a node that has just ended may still hold it.
+/// How long a start waits for the lock of the directory. The threads of a node that has just ended may still hold it.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 
 /// The result of a start.
 pub(crate) enum Opened<T> {
     Member(T),
-    /// A replica has found no member in its folder. The folder may have a restored backup.
+    /// A replica has found no member in its directory. The directory may have a restored backup.
     Vacant(Option<Base>),
 }
 
@@ -90,7 +90,7 @@ impl NodeOptions {
                     Ok(Opened::Member(node))
                 }
                 Err(error) => {
-                    // Release the port and the folder before the caller gets the error.
+                    // Release the port and the directory before the caller gets the error.
                     runtime.end().await;
                     Err(error)
                 }
@@ -103,7 +103,7 @@ impl NodeOptions {
         let log = self.log_dir.as_ref().map(|it| format!(" and {}", it.display()));
         format!(
             "its files in {}{}, which it locks, reads and checks. If they are not large, check the disk",
-            self.folder().display(),
+            self.dir().display(),
             log.unwrap_or_default()
         )
     }
@@ -115,22 +115,22 @@ impl NodeOptions {
         awaited: Awaited,
     ) -> BoxFuture<'static, Result<Opened<RunningNode>>> {
         Box::pin(async move {
-            // The order matters. Lock the folder before anything in it is changed, and read the
+            // The order matters. Lock the directory before anything in it is changed, and read the
             // identity of the member before any connection is answered.
-            let folders = MemberFolders::new(self.folder(), self.log_dir.as_deref())?;
-            // Check that the data folder and the log folder belong together before locking. Locking
-            // creates a missing folder, and a refused start must change nothing.
-            folders.check()?;
-            let lock = Arc::new(lock_folder(self.folder()).await?);
+            let dirs = MemberDirectories::new(self.dir(), self.log_dir.as_deref())?;
+            // Check that the data directory and the log directory belong together before locking. Locking
+            // creates a missing directory, and a refused start must change nothing.
+            dirs.check()?;
+            let lock = Arc::new(lock_directory(self.dir()).await?);
             point(Point::StartLocked);
-            member::backup::running_member::check_restored(self.folder())?;
+            member::backup::running_member::check_restored(self.dir())?;
             // Make the path absolute, because the application may change its working directory
             // while the node runs.
-            self.data_dir = std::path::absolute(self.folder()).ok().or(self.data_dir);
+            self.data_dir = std::path::absolute(self.dir()).ok().or(self.data_dir);
             let listener = self.bind(&awaited).await?;
             awaited.set(self.own_files());
             let map_bytes = self.map_bytes();
-            let log = self.open_log(&folders, &lock, map_bytes).await?;
+            let log = self.open_log(&dirs, &lock, map_bytes).await?;
             point(Point::StartLogOpen);
             if let Start::Replica(replica) = &start {
                 store_entrance(replica, &log).await?;
@@ -139,14 +139,14 @@ impl NodeOptions {
             self.set_first_revision(found.as_ref(), &log, map_bytes)?;
             // Do not open a state that is marked as damaged or diverged. The repair below replaces
             // it with the state of another member, once this member knows its id.
-            let repair = StateRepair::find(self.folder(), map_bytes)?;
+            let repair = StateRepair::find(self.dir(), map_bytes)?;
             let open = || self.open_state(map_bytes, &log);
             let mut state = match repair {
                 Some(_) => None,
                 None => match open() {
                     Ok(state) => Some(state),
                     Err(fault) => {
-                        return Err(distrust_damaged(self.folder(), map_bytes, &log, fault).await);
+                        return Err(distrust_damaged(self.dir(), map_bytes, &log, fault).await);
                     }
                 },
             };
@@ -277,7 +277,7 @@ impl NodeOptions {
                 level: self.level(),
                 exits: handler.exits.clone(),
                 traffic: handler.traffic.clone(),
-                log_dir: folders.log_dir().map(Path::to_owned),
+                log_dir: dirs.log_dir().map(Path::to_owned),
                 slow_request: self.slow_request(),
                 profile: self.profile(),
             };
@@ -327,7 +327,7 @@ impl NodeOptions {
         };
         open.close(tuning().shutdown_grace);
         *state = None;
-        let restored = RestoredBase::read(self.folder(), map_bytes, base)?;
+        let restored = RestoredBase::read(self.dir(), map_bytes, base)?;
         if !first.is_some_and(|first| restored.leads_to(first)) {
             records.check_base(Some(base))?;
         }
@@ -343,34 +343,34 @@ impl NodeOptions {
         map_bytes: usize,
     ) -> Result<(), Fault> {
         match records.and_then(Records::first_revision).filter(|_| log.is_pristine()) {
-            Some(first) => member::bootstrap::set_first_revision(self.folder(), map_bytes, first),
+            Some(first) => member::bootstrap::set_first_revision(self.dir(), map_bytes, first),
             None => Ok(()),
         }
     }
 
-    /// Opens the log, which is in the data folder or in a separate log folder. The log keeps the locks of both folders
+    /// Opens the log, which is in the data directory or in a separate log directory. The log keeps the locks of both directories
     /// until it is closed.
     async fn open_log(
         &mut self,
-        folders: &MemberFolders,
-        lock: &Arc<FolderLock>,
+        dirs: &MemberDirectories,
+        lock: &Arc<DirectoryLock>,
         map_bytes: usize,
     ) -> Result<LogStore> {
-        let own_lock = match folders.log_dir() {
+        let own_lock = match dirs.log_dir() {
             Some(log_dir) => {
-                folders.check_log_is_not_lost(map_bytes)?;
-                Some(lock_folder(log_dir).await?)
+                dirs.check_log_is_not_lost(map_bytes)?;
+                Some(lock_directory(log_dir).await?)
             }
             None => None,
         };
-        let files = folders.prepare()?.unwrap_or_else(|| log_folder(self.folder()));
+        let files = dirs.prepare()?.unwrap_or_else(|| log_directory(self.dir()));
         let segment_bytes = self.retention().segment_bytes();
         let log = LogStore::open(&files, segment_bytes)?;
         log.hold(Arc::new((Arc::clone(lock), own_lock)))?;
-        folders.count_start()?;
-        // Limit the log to an eighth of the disk that holds the log folder. The limit that the running member computes
+        dirs.count_start()?;
+        // Limit the log to an eighth of the disk that holds the log directory. The limit that the running member computes
         // considers only the disk that holds the state, which may be larger.
-        if let Some(disk) = folders.log_dir().and_then(lmdb::disk_space) {
+        if let Some(disk) = dirs.log_dir().and_then(lmdb::disk_space) {
             self.code.retention.bytes =
                 self.retention().bytes.min((disk.all / 8).max(2 * segment_bytes));
         }
@@ -379,12 +379,12 @@ impl NodeOptions {
 
     /// Opens the state. Fails if the state has applied entries but the Raft log was lost.
     fn open_state(&self, map_bytes: usize, log: &LogStore) -> Result<Arc<State>, Fault> {
-        let state = State::open(self.folder(), map_bytes)?;
+        let state = State::open(self.dir(), map_bytes)?;
         if log.is_pristine() && state.progress_changes().borrow().applied.is_some() {
             // Refuse to start. With an empty log, this node would create a second group with the same data, or return
             // to its group as a member that has forgotten its votes.
-            let folder = self.folder().display();
-            let lost = format!("{folder} has a state, and has lost the log that led to it");
+            let dir = self.dir().display();
+            let lost = format!("{dir} has a state, and has lost the log that led to it");
             return Err(Fault::corrupt(lost));
         }
         self.level().check(state.version()?.level().max(log.level()))?;
@@ -423,10 +423,9 @@ impl NodeOptions {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             if base.is_some() || !log.is_pristine() {
-                let folder = self.folder().display();
-                let detail = format!(
-                    "{folder} has a state of its own: a node joins with an empty directory"
-                );
+                let dir = self.dir().display();
+                let detail =
+                    format!("{dir} has a state of its own: a node joins with an empty directory");
                 return Err(Reason::BadMembers { detail }.into());
             }
             let join = Join {
@@ -446,7 +445,7 @@ impl NodeOptions {
         })
     }
 
-    /// The group's founders as recorded in the data folder, for a node that was started with `join`. Fails if the
+    /// The group's founders as recorded in the data directory, for a node that was started with `join`. Fails if the
     /// builder names another group.
     fn founders_of(&self, founding: &BootstrapRecord, own: String) -> Result<Founders> {
         if !self.name().is_empty() && self.name() != founding.name {
@@ -456,7 +455,7 @@ impl NodeOptions {
         Ok(Founders::of(founding, own))
     }
 
-    /// Returns this member's identity. Reads it from the data folder, or founds the group if that has not happened yet.
+    /// Returns this member's identity. Reads it from the data directory, or founds the group if that has not happened yet.
     fn identify<'a>(
         &'a self,
         bootstrap: &'a BootstrapState,
@@ -507,28 +506,28 @@ fn store_entrance<'a>(
     })
 }
 
-/// Locks a folder. Retries for `LOCK_PATIENCE`, because the threads of a node that has just ended may hold the lock.
-pub(crate) fn lock_folder(folder: &Path) -> BoxFuture<'_, Result<FolderLock>> {
+/// Locks a directory. Retries for `LOCK_PATIENCE`, because the threads of a node that has just ended may hold the lock.
+pub(crate) fn lock_directory(dir: &Path) -> BoxFuture<'_, Result<DirectoryLock>> {
     Box::pin(async move {
         let until = Instant::now() + LOCK_PATIENCE;
         loop {
-            let error = match FolderLock::take(folder) {
+            let error = match DirectoryLock::take(dir) {
                 Ok(lock) => {
-                    crate::raft::folders::private::tighten(folder);
+                    crate::raft::directories::private::tighten(dir);
                     return Ok(lock);
                 }
                 Err(fault) => Error::from(fault),
             };
             if !matches!(error.reason(), Reason::AlreadyOpen { .. }) || Instant::now() > until {
-                return Err(advise_other_folder(error));
+                return Err(advise_other_directory(error));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
 }
 
-/// Names the setting if the process may not write the data folder.
-fn advise_other_folder(error: Error) -> Error {
+/// Names the setting if the process may not write the data directory.
+fn advise_other_directory(error: Error) -> Error {
     use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
     match error.underlying().and_then(|it| it.downcast_ref()).map(std::io::Error::kind) {
         Some(PermissionDenied | ReadOnlyFilesystem) => {

@@ -173,7 +173,7 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         // leader to step down.
         enable_pre_vote: Some(true),
         // With this option, a restarted leader would campaign at once and without a pre-vote, even
-        // before the member has checked that its folder is not a copy.
+        // before the member has checked that its directory is not a copy.
         enable_leader_restore: Some(false),
         // Make a leader that has lost its quorum pause its heartbeats. It may still reach some followers, and its
         // heartbeats would keep them from voting for another candidate, which could block elections for ever.

@@ -1,7 +1,7 @@
 //! The identity of this member, and the record of the members that founded the group.
 //!
 //! Both are written to the log once and never change. The *incarnation* is a random number that is generated when the
-//! data folder is created. A wiped folder gets a new incarnation, so its node cannot be mistaken for the old member,
+//! data directory is created. A wiped directory gets a new incarnation, so its node cannot be mistaken for the old member,
 //! whose votes and acknowledgements it has forgotten.
 //!
 //! A founder's id follows from the position of its address in the sorted list of founders, and is at most 1023. The id
@@ -143,7 +143,7 @@ impl BootstrapRecord {
         GroupOrigin { id: self.group, revision: self.base.map_or(0, |base| base.revision) }
     }
 
-    /// The id of the founder whose data folder has this incarnation.
+    /// The id of the founder whose data directory has this incarnation.
     pub(crate) fn id_by_incarnation(&self, incarnation: u64) -> Option<u64> {
         self.members().find(|(_, peer)| peer.incarnation == incarnation).map(|(id, _)| id)
     }
@@ -163,7 +163,7 @@ impl BootstrapRecord {
         }
     }
 
-    /// The identity of the founder at `address`. Fails if its data folder is not the one that founded the group.
+    /// The identity of the founder at `address`. Fails if its data directory is not the one that founded the group.
     pub(crate) fn identity(&self, address: &str, incarnation: u64) -> Result<Identity, Error> {
         let mut members = self.members();
         let owner = members.find(|(_, peer)| peer.incarnation == incarnation);
@@ -173,7 +173,7 @@ impl BootstrapRecord {
             return Err(Reason::FoundersDiffer { detail }.into());
         };
         if bug(Bug::WipedFounderVotes) {
-            // A founder with an empty folder passes for its earlier incarnation.
+            // A founder with an empty directory passes for its earlier incarnation.
             if owner.is_none() {
                 let peer = self.members().find(|(member, _)| *member == node);
                 let incarnation = peer.map_or(incarnation, |(_, peer)| peer.incarnation);
@@ -184,7 +184,7 @@ impl BootstrapRecord {
             Some((owner, _)) if owner == node => {
                 Ok(Identity { group: self.group, node, incarnation })
             }
-            // The folder belongs to another founder, so the node was started at the wrong address. No data is lost.
+            // The directory belongs to another founder, so the node was started at the wrong address. No data is lost.
             Some((owner, _)) => {
                 let (actual, expected) = (NodeId::from(owner), NodeId::from(node));
                 Err(Reason::NodeMismatch { actual, expected }.into())
@@ -226,7 +226,7 @@ impl BootstrapRecord {
     }
 }
 
-/// The identity records in the data folder.
+/// The identity records in the data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     pub(crate) incarnation: u64,
@@ -237,7 +237,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// Reads the records. If the folder is new, first draws a random incarnation and stores it.
+    /// Reads the records. If the directory is new, first draws a random incarnation and stores it.
     pub(crate) fn open(log: &LogStore) -> BoxFuture<'_, Result<Self, Fault>> {
         Box::pin(async move {
             let incarnation = match read::<u64>(log, Meta::Identity)? {
@@ -252,7 +252,7 @@ impl Records {
         })
     }
 
-    /// Gives the folder another incarnation. Call this only while the folder belongs to no group.
+    /// Gives the directory another incarnation. Call this only while the directory belongs to no group.
     pub(crate) fn set_incarnation<'a>(
         &'a mut self,
         log: &'a LogStore,
@@ -389,14 +389,14 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_with_a_wiped_folder_is_refused() {
+    fn a_founder_with_a_wiped_directory_is_refused() {
         let founding = BootstrapRecord::new("", vec![founder("a:1", 10)], None);
         let error = founding.identity("a:1", 11).unwrap_err();
         assert_eq!(*error.reason(), Reason::IncarnationRefused { node: NodeId::from(1) });
     }
 
     #[test]
-    fn a_founder_started_on_another_founders_folder_fails_with_node_mismatch() {
+    fn a_founder_started_on_another_founders_directory_fails_with_node_mismatch() {
         let founding = BootstrapRecord::new("", vec![founder("a:1", 10), founder("b:1", 20)], None);
         let error = founding.identity("a:1", 20).unwrap_err();
         let (actual, expected) = (NodeId::from(2), NodeId::from(1));
@@ -418,7 +418,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_founding_record_survives_reopening() {
-        let (_folder, log) = empty_log(16 << 20);
+        let (_dir, log) = empty_log(16 << 20);
         let mut records = Records::open(&log).await.unwrap();
         let founding = BootstrapRecord::new("x", vec![founder("a:1", records.incarnation)], None);
         records.found(&log, founding.clone()).await.unwrap();
@@ -429,7 +429,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_record_of_a_joined_member_survives_reopening() {
-        let (_folder, log) = empty_log(16 << 20);
+        let (_dir, log) = empty_log(16 << 20);
         let mut records = Records::open(&log).await.unwrap();
         let base = Some(Base { revision: 7, hash: 1 });
         let founding = BootstrapRecord::new("x", vec![founder("a:1", 10)], base);
@@ -464,7 +464,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_founder_is_refused_if_its_initial_state_differs_from_the_groups_backup() {
-        let (_folder, log) = empty_log(16 << 20);
+        let (_dir, log) = empty_log(16 << 20);
         let mut records = Records::open(&log).await.unwrap();
         let base = Some(Base { revision: 7, hash: 1 });
         records.check_base(base).unwrap();

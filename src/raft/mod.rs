@@ -19,7 +19,7 @@
 //! | [`calls`] | the only calls through which openraft is awaited |
 //! | [`group_level`] | which formats of entries, rows and messages the members may use |
 //! | [`state`] | the applied state, the two threads that change it, and watches |
-//! | [`folders`] | the data folder and the log folder |
+//! | [`directories`] | the data directory and the log directory |
 //! | [`identity`] | the ids of the member and of its group, which are stored with the log |
 //! | [`log`] | the Raft log and the vote, in files |
 //! | [`lessor`] | the deadlines of leases, which the apply thread keeps in step with the state |
@@ -43,8 +43,8 @@ pub(crate) mod config;
 #[cfg(test)]
 #[path = "../tooling/conformance.rs"]
 mod conformance;
+pub(crate) mod directories;
 mod entry;
-pub(crate) mod folders;
 pub(crate) mod format;
 pub(crate) mod group_level;
 pub(crate) mod identity;
@@ -98,7 +98,7 @@ pub(crate) type ApplyResult = Option<Result<Applied, Reason>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) address: String,
-    /// A random number, drawn when the member's data folder was created. A new folder gets another number, so the group
+    /// A random number, drawn when the member's data directory was created. A new directory gets another number, so the group
     /// notices if the member has lost its data.
     pub(crate) incarnation: u64,
 }

@@ -3,8 +3,8 @@
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
-//! # let node = quorate::Node::builder(folder.path()).solo().await?;
+//! # let dir = tempfile::tempdir()?;
+//! # let node = quorate::Node::builder(dir.path()).solo().await?;
 //! # let client = node.client();
 //! let visits = client.counter("visits");
 //! assert_eq!(visits.add(5).await?, 5);

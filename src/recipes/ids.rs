@@ -4,8 +4,8 @@
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
-//! # let node = quorate::Node::builder(folder.path()).solo().await?;
+//! # let dir = tempfile::tempdir()?;
+//! # let node = quorate::Node::builder(dir.path()).solo().await?;
 //! # let client = node.client();
 //! let orders = client.ids("orders");
 //! let first = orders.next().await?; // one write reserves 1,024 ids

@@ -1,11 +1,11 @@
-//! The port and the folder of a replica that is not a member. The port answers only `Locate`.
+//! The port and the directory of a replica that is not a member. The port answers only `Locate`.
 
 use crate::api::locate::Located;
 use crate::api::{self, Call, Request, Response};
 use crate::error::{Error, Reason, Result};
-use crate::lmdb::FolderLock;
+use crate::lmdb::DirectoryLock;
 use crate::member::deployment::Deployment;
-use crate::node::{NodeOptions, lock_folder};
+use crate::node::{NodeOptions, lock_directory};
 use crate::replica::roster::Roster;
 use crate::wire::{
     self, ConnectionKind, Endpoint, Handler, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
@@ -16,22 +16,22 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use std::sync::Arc;
 
-/// Keeps the port open and the folder locked.
+/// Keeps the port open and the directory locked.
 #[derive(Debug)]
 pub(super) struct LocatePort {
     server: Server,
-    _lock: FolderLock,
+    _lock: DirectoryLock,
 }
 
 impl LocatePort {
     pub(super) async fn open(options: &NodeOptions, roster: &Arc<Roster>) -> Result<Self> {
-        let _lock = lock_folder(options.folder()).await?;
+        let _lock = lock_directory(options.dir()).await?;
         let listener = wire::bind(options.listen_address(), options.security()).await?;
         let server = wire::serve(listener, Arc::new(LocateHandler(Arc::clone(roster))));
         Ok(Self { server, _lock })
     }
 
-    /// Releases the port and the folder for a member.
+    /// Releases the port and the directory for a member.
     pub(super) async fn close(self) {
         self.server.shutdown(std::time::Duration::ZERO).await;
     }

@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The advice for a folder that a replica with an anchor has set aside. It names no command,
-/// because a group that is made from the folder would run beside the anchor's group.
-const OTHER_FOLDERS: &str = "see \"Other data directories\" in the manual's page on anchors";
+/// The advice for a directory that a replica with an anchor has set aside. It names no command,
+/// because a group that is made from the directory would run beside the anchor's group.
+const OTHER_DIRECTORIES: &str = "see \"Other data directories\" in the manual's page on anchors";
 
 pub(super) struct ReplicaLog {
     options: NodeOptions,
@@ -228,7 +228,7 @@ impl ReplicaLog {
     /// group that has no anchor to leave the data in.
     pub(super) fn kept_vote(&self, member: &MemberContext, waited: Duration) -> Option<Error> {
         let node = member.identity.node;
-        let folder = self.options.folder().display();
+        let dir = self.options.dir().display();
         tracing::warn!(
             node,
             limit = ?self.roster.options.leave_within,
@@ -238,31 +238,31 @@ impl ReplicaLog {
             let anchor = self.roster.anchor.as_ref().filter(|anchor| !anchor.is_adopting)?;
             format!(
                 "the last replica has stopped, but could not leave all data in its anchor ({}): \
-                 unsaved writes are only in the directory {folder}",
+                 unsaved writes are only in the directory {dir}",
                 anchor.status(member.identity.group)
             )
         } else {
             format!(
                 "the replica has stopped, but could not give its vote back in {waited:.1?}, so the \
                  group still counts on member {node}: if the group has no leader now, start a \
-                 replica with the directory {folder}"
+                 replica with the directory {dir}"
             )
         };
         Some(Error::from(Reason::DeadlinePassed { waited }).worded(text))
     }
 
-    pub(super) fn kept(&self, folder: Option<PathBuf>) {
-        let Some(folder) = folder else { return };
+    pub(super) fn kept(&self, dir: Option<PathBuf>) {
+        let Some(dir) = dir else { return };
         tracing::warn!(
-            folder = %folder.display(),
+            dir = %dir.display(),
             "the replica's earlier data is set aside, and may have writes that its group lacks: \
              delete the directory, or read it with `quorate recover`"
         );
     }
 
-    /// Names the newest `folder` that is set aside. It may have the data that a new group lacks.
-    pub(super) fn earlier_data(&self, folder: &Path) {
-        let steps = format!("run `{}`, and follow the printed steps", self.recover_command(folder));
+    /// Names the newest `dir` that is set aside. It may have the data that a new group lacks.
+    pub(super) fn earlier_data(&self, dir: &Path) {
+        let steps = format!("run `{}`, and follow the printed steps", self.recover_command(dir));
         tracing::warn!(
             group = self.roster.name,
             "the new group is empty, although this replica has had data. To get that back, {steps}"
@@ -270,7 +270,7 @@ impl ReplicaLog {
     }
 
     /// Says where a foreign or restored state is now, and how an operator can use it.
-    pub(super) fn foreign(&self, folder: &Path, is_restored: bool) {
+    pub(super) fn foreign(&self, dir: &Path, is_restored: bool) {
         let what = if is_restored {
             "the restored backup is NOT used, because the service still has its data"
         } else {
@@ -283,22 +283,22 @@ impl ReplicaLog {
             (Some(_), true) => {
                 "stop all replicas, and run `quorate restore FILE --into-anchor`".into()
             }
-            (Some(_), false) => OTHER_FOLDERS.to_owned(),
+            (Some(_), false) => OTHER_DIRECTORIES.to_owned(),
             (None, true) => format!("run `quorate restore FILE NEW_DIR`, {restart}"),
-            (None, false) => format!("run `{}`, {restart}", self.recover_command(folder)),
+            (None, false) => format!("run `{}`, {restart}", self.recover_command(dir)),
         };
         tracing::error!(
             group = self.roster.name,
             "{what}. It is set aside in {}. Only if it should replace the service's data: {steps}",
-            folder.display()
+            dir.display()
         );
     }
 
-    /// The command that makes a new data folder from the files that are set aside in `folder`.
-    fn recover_command(&self, folder: &Path) -> String {
-        let log = self.options.log_dir.as_ref().zip(folder.file_name());
+    /// The command that makes a new data directory from the files that are set aside in `dir`.
+    fn recover_command(&self, dir: &Path) -> String {
+        let log = self.options.log_dir.as_ref().zip(dir.file_name());
         let flag =
             log.map(|(log_dir, name)| format!(" --log-dir {}", log_dir.join(name).display()));
-        format!("quorate recover {}{} --into NEW_DIR", folder.display(), flag.unwrap_or_default())
+        format!("quorate recover {}{} --into NEW_DIR", dir.display(), flag.unwrap_or_default())
     }
 }

@@ -1,7 +1,7 @@
-//! Turns the folder of a stopped member into the first state of a new group, for a refounding.
+//! Turns the directory of a stopped member into the first state of a new group, for a refounding.
 //!
 //! ```text
-//! the member's files ── backup ──▶ refounding.backup ── restore ──▶ a new state in the same folder
+//! the member's files ── backup ──▶ refounding.backup ── restore ──▶ a new state in the same directory
 //!        └─ after the backup: retired, and kept
 //! ```
 //!
@@ -13,12 +13,12 @@ use crate::api::level::Level;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::lmdb::{self, FolderLock};
+use crate::lmdb::{self, DirectoryLock};
 use crate::member::backup::running_member::{RestoreOptions, inspect, restore};
 use crate::member::backup::stopped_member::{StoppedMember, last_entry, send_backup, voters};
 use crate::mvcc::{BackupOrigin, ExcerptOptions, Generations, RestoredState, View};
-use crate::raft::folders::refusal;
-use crate::raft::folders::retire::{self, Disposal, retire};
+use crate::raft::directories::refusal;
+use crate::raft::directories::retire::{self, Disposal, retire};
 use crate::raft::identity::Base;
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 const BACKUP: &str = "refounding.backup";
 const CHUNK_BYTES: usize = 512 << 10;
 
-/// The folders of a replica whose member does not run. All methods block.
+/// The directories of a replica whose member does not run. All methods block.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicaFiles {
     pub(crate) data: PathBuf,
@@ -76,16 +76,16 @@ impl ReplicaFiles {
             if has_saved? {
                 return work(view, origin);
             }
-            let folder = self.data.display();
+            let dir = self.data.display();
             Err(refusal(format!(
-                "{folder} lacks saved writes, so it is an older copy of the directory"
+                "{dir} lacks saved writes, so it is an older copy of the directory"
             )))
         })
     }
 
-    /// What the restored state in the folder says about the revisions of earlier groups.
+    /// What the restored state in the directory says about the revisions of earlier groups.
     pub(crate) fn restored_revisions(&self) -> Result<EarlierRevisions, Fault> {
-        let found = RestoredState::in_folder(&self.data, self.map_bytes)?.earlier_revisions()?;
+        let found = RestoredState::in_directory(&self.data, self.map_bytes)?.earlier_revisions()?;
         let earlier =
             found.ok_or_else(|| Fault::assertion("the directory has a restored state"))?;
         if bug(Bug::RestoreIgnoresClock) {
@@ -94,10 +94,10 @@ impl ReplicaFiles {
         Ok(earlier)
     }
 
-    /// Makes the restored state in the folder begin at the revision `first`.
+    /// Makes the restored state in the directory begin at the revision `first`.
     pub(crate) fn renumber(&self, first: u64) -> Result<Base, Fault> {
-        let _lock = FolderLock::take(&self.data)?;
-        let hash = RestoredState::in_folder(&self.data, self.map_bytes)?.begin_at(first)?;
+        let _lock = DirectoryLock::take(&self.data)?;
+        let hash = RestoredState::in_directory(&self.data, self.map_bytes)?.begin_at(first)?;
         point(Point::RestoreRenumbered);
         Ok(Base { revision: first, hash })
     }
@@ -129,7 +129,7 @@ impl ReplicaFiles {
     }
 
     /// Replaces the member by the data of the backup file, which has the revision `last`. Returns
-    /// the new state, which begins at `first`, and the folder in which the member's files are kept.
+    /// the new state, which begins at `first`, and the directory in which the member's files are kept.
     pub(crate) fn replace(
         &self,
         last: u64,
@@ -140,7 +140,7 @@ impl ReplicaFiles {
         let path = data.join(BACKUP);
         let options =
             RestoreOptions { gap: Some(gap(last, first)?), disables_auth: false, deadlines };
-        // This syncs the folder, and with it the name of the backup, before it moves a file.
+        // This syncs the directory, and with it the name of the backup, before it moves a file.
         let kept = self.set_aside()?;
         point(Point::RefoundingRetired);
         let restored = restore(&path, data, options, *map_bytes, &|| true)?;
@@ -148,18 +148,18 @@ impl ReplicaFiles {
         Ok((Base { revision: first, hash: restored.state_hash }, kept))
     }
 
-    /// Retires the member's files, if there are any, and returns their new folder.
+    /// Retires the member's files, if there are any, and returns their new directory.
     pub(crate) fn set_aside(&self) -> Result<Option<PathBuf>, Fault> {
-        let _lock = FolderLock::take(&self.data)?;
+        let _lock = DirectoryLock::take(&self.data)?;
         match retire::is_empty(&self.data)? {
             true => Ok(None),
             false => retire(&self.data, self.log_dir.as_deref(), Disposal::Keep),
         }
     }
 
-    /// Takes all files of a member out of the folder, also those of an interrupted refounding.
+    /// Takes all files of a member out of the directory, also those of an interrupted refounding.
     pub(crate) fn empty(&self, disposal: Disposal) -> Result<Option<PathBuf>, Fault> {
-        let _lock = FolderLock::take(&self.data)?;
+        let _lock = DirectoryLock::take(&self.data)?;
         retire::complete(&self.data, self.log_dir.as_deref())?;
         if self.data.join(BACKUP).exists() {
             remove(&self.data.join(BACKUP))?;
@@ -199,7 +199,7 @@ fn gap(last: u64, clock: u64) -> Result<u64, Error> {
 }
 
 /// If a refounding was interrupted after it had retired the member's files, restores their backup at the revision
-/// `clock`. Otherwise the folder would look empty, and the replicas could found an empty group. A replica with
+/// `clock`. Otherwise the directory would look empty, and the replicas could found an empty group. A replica with
 /// an anchor passes no `clock`, because its next claim chooses the revision. That claim uses the
 /// restored state only if the anchor has no data. Blocks.
 pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Result<(), Error> {
@@ -207,7 +207,7 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
     if !path.exists() {
         return Ok(());
     }
-    let lock = FolderLock::take(data)?;
+    let lock = DirectoryLock::take(data)?;
     let restored = Generations::check_restored(data);
     if restored.is_err_and(|fault| matches!(fault.reason(), Reason::RestoreInterrupted { .. })) {
         // The incomplete state is a copy. The member's own files were retired before the restore began.
@@ -220,7 +220,7 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
         is_interrupted = false;
     }
     if is_interrupted {
-        tracing::warn!(folder = %data.display(), "a refounding was interrupted: the replica restores its copy");
+        tracing::warn!(dir = %data.display(), "a refounding was interrupted: the replica restores its copy");
         drop(lock);
         let gap = match clock {
             Some(clock) => gap(inspect(&path, &|| true)?.revision.get(), clock)?,
@@ -232,8 +232,8 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
     Ok(remove(&path)?)
 }
 
-/// Removes the backup durably. If it came back after a power loss, a folder that was emptied since would restore it.
+/// Removes the backup durably. If it came back after a power loss, a directory that was emptied since would restore it.
 fn remove(path: &Path) -> Result<(), Fault> {
     fs::remove_file(path).map_err(lmdb::cannot("remove", path))?;
-    path.parent().map_or(Ok(()), lmdb::sync_folder)
+    path.parent().map_or(Ok(()), lmdb::sync_directory)
 }

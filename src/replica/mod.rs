@@ -40,7 +40,7 @@
 //! | [`shared`] | what the driver shares with the application |
 //! | [`log`], [`awaited`] | what the replica tells its operator |
 //! | [`locate_port`] | the port of a replica that is not a member |
-//! | [`folder_note`] | what a process leaves for the next one on its folder |
+//! | [`directory_note`] | what a process leaves for the next one on its directory |
 //! | [`saved_keys`] | reads the keys in the anchor's saved state |
 //!
 //! Invariant: a replica deletes the files of its member at once only if they have no write, or if
@@ -49,8 +49,8 @@
 mod autopilot;
 mod awaited;
 mod deployment;
+mod directory_note;
 mod driver;
-mod folder_note;
 mod from_options;
 mod locate_port;
 mod log;
@@ -127,7 +127,7 @@ struct ReplicaParts {
     patience: Duration,
     /// How long the destructor waits for the group to remove the member.
     drop_within: Duration,
-    is_folder_durable: bool,
+    is_directory_durable: bool,
     task: JoinSet<Result<()>>,
     runtime: PrivateRuntime,
 }
@@ -137,10 +137,10 @@ impl NodeBuilder {
     /// members by themselves. [Replicas](crate::_docs::replicas) says what that guarantees.
     ///
     /// The builder needs [`listen`](Self::listen) and [`group_name`](Self::group_name). A replica that listens on
-    /// `0.0.0.0` finds its own address by itself. The folder may be empty, or hold a member of the
+    /// `0.0.0.0` finds its own address by itself. The directory may be empty, or hold a member of the
     /// group.
     ///
-    /// The call returns when the replica is ready. It also returns if the folder holds a member
+    /// The call returns when the replica is ready. It also returns if the directory holds a member
     /// whose group has had no Raft leader for five seconds, or if a member is still catching up
     /// after [`patience`](Self::patience).
     ///
@@ -150,10 +150,10 @@ impl NodeBuilder {
     /// - [`Reason::FoundersDiffer`] if the peers belong to a group with another name, or if replicas that would found
     ///   the group differ in `expect`, `voters` or `heartbeat`. [`Reason::TimingDiffers`] if the group has another
     ///   heartbeat.
-    /// - [`Reason::BadMembers`] if the folder is a copy of the folder of a running member.
+    /// - [`Reason::BadMembers`] if the directory is a copy of the directory of a running member.
     /// - [`Reason::Unreachable`], with what the replica has waited for, if it has no group after
     ///   [`patience`](Self::patience).
-    /// - If the folder is in use, damaged or has another format, or the replica cannot listen on its address.
+    /// - If the directory is in use, damaged or has another format, or the replica cannot listen on its address.
     ///
     /// # Cancel safety
     ///
@@ -169,7 +169,7 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// As for `autopilot`, if an option, the folder or the port is at fault. [`Replica::started`]
+    /// As for `autopilot`, if an option, the directory or the port is at fault. [`Replica::started`]
     /// returns the other errors.
     ///
     /// # Cancel safety
@@ -198,7 +198,7 @@ impl Replica {
         Box::pin(async move {
             let replica = Self::spawn(options)?;
             if let Err(error) = wait(&replica).await {
-                // Release the port and the folder before the caller gets the error.
+                // Release the port and the directory before the caller gets the error.
                 let _ = replica.shutdown().await;
                 return Err(error);
             }
@@ -224,7 +224,7 @@ impl Replica {
         let roster =
             Arc::new(Roster::new(name, address, options.announced(), options.host(), anchor));
         // The application may change its working directory before the replica starts a member.
-        options.data_dir = std::path::absolute(options.folder()).ok().or(options.data_dir);
+        options.data_dir = std::path::absolute(options.dir()).ok().or(options.data_dir);
         options.log_dir = options.log_dir.map(|path| std::path::absolute(&path).unwrap_or(path));
         let runtime = PrivateRuntime::start()?;
         let shared = Arc::new(ReplicaShared::default());
@@ -236,7 +236,7 @@ impl Replica {
         let service = relay::service(shared.route.subscribe());
         let client = Client::of_replica(service, clients.clone(), TIMEOUT, Some(diagnosis));
         clients.set_group(0);
-        let is_folder_durable = options.durable_folder;
+        let is_directory_durable = options.durable_folder;
         let leave_within = roster.options.leave_within.min(DROP_WITHIN);
         let mut parts = ReplicaParts {
             shared: Arc::clone(&shared),
@@ -244,8 +244,8 @@ impl Replica {
             client,
             clients: clients.clone(),
             patience: options.patience(),
-            drop_within: if is_folder_durable { Duration::ZERO } else { leave_within },
-            is_folder_durable,
+            drop_within: if is_directory_durable { Duration::ZERO } else { leave_within },
+            is_directory_durable,
             task: JoinSet::new(),
             runtime,
         };
@@ -432,9 +432,9 @@ impl Replica {
     }
 
     /// Offers the vote to the replicas that stay, because this process may be killed before its
-    /// shutdown. The client goes on. A replica with a durable folder returns, and keeps its vote.
+    /// shutdown. The client goes on. A replica with a durable directory returns, and keeps its vote.
     pub(crate) fn begin_drain(&self) {
-        if !self.0.is_folder_durable {
+        if !self.0.is_directory_durable {
             self.0.roster.begin_drain();
         }
     }
@@ -450,7 +450,7 @@ impl Replica {
         self.0.shared.has_been_ready()
     }
 
-    /// Whether the previous process on the folder has not shut down. It takes an anchor to know.
+    /// Whether the previous process on the directory has not shut down. It takes an anchor to know.
     pub(crate) fn follows_crash(&self) -> bool {
         self.0.roster.own().earlier_process.is_some()
     }

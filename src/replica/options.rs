@@ -120,7 +120,7 @@ impl Autopilot {
         self
     }
 
-    /// Says that the data folder outlasts the process, and that the replica will come back with it. A shutdown then
+    /// Says that the data directory outlasts the process, and that the replica will come back with it. A shutdown then
     /// keeps the membership and the vote. So before a replica stops for good, remove it with
     /// [`Client::remove_member`](crate::Client::remove_member), or stop one voter at a time while a learner runs.
     pub fn durable_folder(mut self) -> Self {

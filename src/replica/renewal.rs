@@ -244,7 +244,7 @@ impl<'a> RecordTask<'a> {
             Some(entry) => leader.has_entry(entry).await,
             None => Some(true),
         };
-        if bug(Bug::RevertedFolderCounts) {
+        if bug(Bug::RevertedDirectoryCounts) {
             return true;
         }
         let missing_data = match has_saved {

@@ -20,7 +20,7 @@ pub(super) struct ReplicaShared {
     pub(super) route: watch::Sender<RelayRoute>,
     pub(super) member: watch::Sender<Option<Arc<MemberContext>>>,
     pub(super) authenticator: watch::Sender<Option<Authenticator>>,
-    /// Set when the folder and the port are open.
+    /// Set when the directory and the port are open.
     pub(super) has_opened: watch::Sender<bool>,
     /// Set when the start may return.
     pub(super) has_started: watch::Sender<bool>,

@@ -54,13 +54,13 @@ pub(super) struct ProcessSlot {
 }
 
 pub(super) struct Driver {
-    /// The members come first. Declared before `folder`, so that they end before their files are removed.
+    /// The members come first. Declared before `dir`, so that they end before their files are removed.
     pub(super) slots: Vec<ProcessSlot>,
     members: usize,
     /// The addresses of the running replicas, as a name server would list them.
     peers: Arc<Mutex<Vec<String>>>,
     pub(super) anchor: Option<MemoryAnchor>,
-    folder: TempDir,
+    dir: TempDir,
     setup: NodeSetup,
     network: TestNetwork,
     began: Instant,
@@ -75,7 +75,7 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(
         (members, setup, is_real_time): (usize, NodeSetup, bool),
-        folder: TempDir,
+        dir: TempDir,
         network: TestNetwork,
         elapsed: Arc<Mutex<Duration>>,
     ) -> Self {
@@ -86,7 +86,7 @@ impl Driver {
             members,
             peers: Arc::default(),
             anchor: None,
-            folder,
+            dir,
             setup,
             network,
             began,
@@ -216,7 +216,7 @@ impl Driver {
     }
 
     fn builder(&self, index: usize, group_name: &str) -> NodeBuilder {
-        let builder = Node::builder(self.folder.path().join(index.to_string()));
+        let builder = Node::builder(self.dir.path().join(index.to_string()));
         let builder = (self.setup)(builder.map_size(MAP_BYTES).group_name(group_name));
         builder.listen(address_of(index).to_string())
     }

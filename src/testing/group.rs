@@ -72,7 +72,7 @@ pub struct Group {
 impl GroupBuilder {
     /// Changes the options of each member, for example to `|node| node.keep_revisions(10)`.
     ///
-    /// The group chooses the folders and addresses. Its network does not carry TLS.
+    /// The group chooses the directories and addresses. Its network does not carry TLS.
     pub fn node(
         mut self,
         setup: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
@@ -123,7 +123,7 @@ impl GroupBuilder {
         let limit = crate::lmdb::open_files_limit().unwrap_or(u64::MAX);
         let turn = TURNS.take(members, limit).await;
         let turn = turn.map_err(cannot("cannot start the thread of a test group"))?;
-        let folder =
+        let dir =
             tempfile::tempdir().map_err(cannot("cannot make the directory of a test group"))?;
         let (network, elapsed) = (TestNetwork::default(), Arc::default());
         let (jobs, queue) = mpsc::channel();
@@ -133,7 +133,7 @@ impl GroupBuilder {
             tracing::dispatcher::get_default(|it| (!it.is::<NoSubscriber>()).then(|| it.clone()));
         let serve = move || {
             let _log = log.as_ref().map(tracing::dispatcher::set_default);
-            Driver::new((members, setup, is_real_time), folder, shared.0, shared.1).serve(&queue)
+            Driver::new((members, setup, is_real_time), dir, shared.0, shared.1).serve(&queue)
         };
         let thread = thread::Builder::new().name("quorate-testing".to_owned()).spawn(serve);
         let driver =

@@ -53,7 +53,7 @@ impl Group {
         self.ask(look).await.unwrap_or_else(|| panic!("process {index} runs no service"))
     }
 
-    /// Starts a further replica with an empty folder. Returns its index when it is ready.
+    /// Starts a further replica with an empty directory. Returns its index when it is ready.
     ///
     /// # Errors
     ///
@@ -134,7 +134,7 @@ impl Group {
     }
 
     /// Replaces each running replica by one that runs `service`, with a new index and an empty
-    /// folder. An old replica is shut down when its successor is ready. Returns the new indexes.
+    /// directory. An old replica is shut down when its successor is ready. Returns the new indexes.
     ///
     /// Fixed members are [upgraded](Self::upgrade) in place instead, one after the other.
     ///

@@ -6,26 +6,26 @@ use crate::node::NodeOptions;
 use crate::recipes::Config;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Starts a service that is alone in a temporary folder, and waits until it is ready. It opens no
+/// Starts a service that is alone in a temporary directory, and waits until it is ready. It opens no
 /// port, reads no variable, and ends with the runtime of the test.
 ///
 /// # Errors
 ///
-/// If the temporary folder cannot be written.
+/// If the temporary directory cannot be written.
 ///
 /// # Cancel safety
 ///
 /// May be dropped and called again.
 pub async fn app() -> Result<App> {
     let detail = "cannot create a temporary directory: check TMPDIR".to_owned();
-    let folder =
+    let dir =
         tempfile::tempdir().map_err(|it| Error::new(Reason::BadOption { detail }).because(it))?;
     let mut options = NodeOptions::default();
     options.solo = true;
-    options.data_dir = Some(folder.path().into());
+    options.data_dir = Some(dir.path().into());
     options.map_size = Some(super::driver::MAP_BYTES);
     let mut builder = App::from_options("test", options)?;
-    builder.folder = Some(Box::new(folder));
+    builder.dir = Some(Box::new(dir));
     let app = builder.start().await?;
     app.ready().await?;
     Ok(app)

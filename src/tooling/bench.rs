@@ -36,7 +36,7 @@ const MAP_BYTES: usize = 16 << 30;
 /// The maximum size of the events that a watch reads in one step (one call of `View::events`).
 const STEP_BYTES: usize = 1024 * 1024;
 
-/// The key-value state machine of a member, with its LMDB file in a folder.
+/// The key-value state machine of a member, with its LMDB file in a directory.
 #[derive(Debug)]
 pub struct State {
     core: Mutex<Core>,
@@ -48,9 +48,9 @@ pub struct State {
 impl State {
     /// Creates an empty state. If `is_durable` is true, flushes are synced to disk as in a member. Otherwise nothing is
     /// synced.
-    pub fn create(folder: &Path, is_durable: bool) -> Result<Self> {
+    pub fn create(dir: &Path, is_durable: bool) -> Result<Self> {
         let sync = if is_durable { Sync::LastCommitMayBeLost } else { Sync::Never };
-        let core = Core::new(Store::open_with(folder, MAP_BYTES, sync)?, 0)?;
+        let core = Core::new(Store::open_with(dir, MAP_BYTES, sync)?, 0)?;
         let version = ArcSwap::from_pointee(core.state_version());
         Ok(Self { core: Mutex::new(core), version, index: AtomicU64::new(0) })
     }

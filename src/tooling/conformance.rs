@@ -13,11 +13,11 @@ struct Builder;
 
 impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types>> {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let log = LogStore::open(&folder.path().join("raft"), 64 << 20).expect("an empty log");
-        let state = State::open(folder.path(), 64 << 20).expect("an empty state");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let log = LogStore::open(&dir.path().join("raft"), 64 << 20).expect("an empty log");
+        let state = State::open(dir.path(), 64 << 20).expect("an empty state");
         // The state machine gets no log (`None`), because the suite applies entries without appending them to the log.
-        Ok((folder, log, StateMachine::new(state, None)))
+        Ok((dir, log, StateMachine::new(state, None)))
     }
 }
 

@@ -8,8 +8,8 @@ use super::Revision;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).group_name("jobs").solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).group_name("jobs").solo().await?;
 /// let mut bytes = Vec::new();
 /// let info = node.backup(&mut bytes).await?;
 /// assert_eq!((info.group_name.as_str(), info.group), ("jobs", node.status().group));
@@ -43,9 +43,9 @@ pub struct BackupInfo {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path().join("old")).solo().await?;
-/// # let (path, data) = (folder.path().join("backup"), folder.path().join("new"));
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path().join("old")).solo().await?;
+/// # let (path, data) = (dir.path().join("backup"), dir.path().join("new"));
 /// # let mut bytes = Vec::new();
 /// # node.backup(&mut bytes).await?;
 /// # std::fs::write(&path, bytes)?;

@@ -118,8 +118,8 @@ impl Compare {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// use quorate::{Compare, KeyRange, Op};
     /// for (name, gets_a_seat) in [("ada", true), ("bob", true), ("cy", false)] {

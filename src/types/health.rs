@@ -12,8 +12,8 @@ use std::time::Duration;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// node.ready().await?;
 /// let health = node.health();
 /// assert!(health.is_alive && health.is_ready);

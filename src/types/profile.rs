@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// let builder = quorate::Node::builder(folder.path()).display_name("north");
+/// # let dir = tempfile::tempdir()?;
+/// let builder = quorate::Node::builder(dir.path()).display_name("north");
 /// let node = builder.client_addresses(["https://north.example.com:2379"]).solo().await?;
 /// assert_eq!(node.status().profiles[0].name, "north");
 /// # Ok(()) }

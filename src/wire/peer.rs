@@ -10,7 +10,7 @@
 //!
 //! These calls do not use tarpc, because it handles requests concurrently. Here the order matters: no heartbeat may
 //! overtake an append, and the chunks of a snapshot must stay in order. The two handshake messages (preamble and hello)
-//! name the group, both members and the ids of their data folders, so no message can reach a wrong member. The
+//! name the group, both members and the ids of their data directories, so no message can reach a wrong member. The
 //! handshake also agrees on a *format level*: the version number of the log, storage and message formats.
 //!
 //! Invariants

@@ -15,7 +15,8 @@
 //!                        to those of the caller
 //!                     3  feature bits (u64)
 //!                    11  group of the callee (u128), 0 = none yet
-//!                    27  node of the callee (u64), 0 = none yet; with status `Starting` the incarnation of its folder, 0 = not told
+//!                    27  node of the callee (u64), 0 = none yet; with status `Starting`
+//!                        the incarnation of its directory, 0 = not told
 //!   hello frame: from, to, incarnations, timing ──────▶     Raft and Snapshot only
 //!   ◀────────────────────────── hello frame: status
 //! ```
@@ -26,7 +27,7 @@
 //! A [level](crate::api::level) is a version number of the log, storage and message formats. The handshake agrees on a
 //! level, and neither side then sends a format that a higher level adds.
 //!
-//! An *incarnation* is a random number that identifies a data folder. If a member loses its folder and starts with an
+//! An *incarnation* is a random number that identifies a data directory. If a member loses its directory and starts with an
 //! empty one, it has a new incarnation, and the other members refuse its connections.
 //!
 //! Invariants

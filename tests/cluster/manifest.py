@@ -1,4 +1,4 @@
-"""The objects of a file or folder of manifests, with names for the parts that tests change."""
+"""The objects of a file or directory of manifests, with names for the parts that tests change."""
 import functools
 import json
 

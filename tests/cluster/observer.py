@@ -21,9 +21,9 @@ SILENCE_SECONDS_MAX = 10
 class Log:
     """The log of one container. It stays open, because the kubelet deletes it with the pod."""
 
-    def __init__(self, path, pod, folder):
+    def __init__(self, path, pod, directory):
         self.source = open(path, errors="replace")
-        self.copy = open(folder / f"{pod.name}.{pod.uid[:4]}.{path.name}", "w", buffering=1)
+        self.copy = open(directory / f"{pod.name}.{pod.uid[:4]}.{path.name}", "w", buffering=1)
         self.pod = pod
         self.text = ""
         self.leader_pid = None
@@ -52,9 +52,9 @@ class Log:
 
 
 class Observer:
-    def __init__(self, namespace, folder, quorate, has_lease):
+    def __init__(self, namespace, directory, quorate, has_lease):
         self.namespace = namespace
-        self.folder = folder
+        self.directory = directory
         self.quorate = quorate
         self.known_pods = {}  # by uid, with the deleted ones
         self.ever_ready = set()
@@ -133,11 +133,11 @@ class Observer:
                 log.follow()
 
     def open_logs(self, pod):
-        folder = STATE / f"{pod.node}/log/pods/{self.namespace}_{pod.name}_{pod.uid}"
+        directory = STATE / f"{pod.node}/log/pods/{self.namespace}_{pod.name}_{pod.uid}"
         with suppress(FileNotFoundError):
-            for path in folder.glob("*/*.log"):
+            for path in directory.glob("*/*.log"):
                 if path not in self.logs:
-                    self.logs[path] = Log(path, pod, self.folder)
+                    self.logs[path] = Log(path, pod, self.directory)
 
     def watch_counter(self, pod):
         if stream := self.streams.get(pod.uid):

@@ -14,8 +14,8 @@ SERVICE = "quorate-example-service"
 
 @functools.cache
 def cluster_cgroup():
-    folders = (STATE / "control.cgroups").read_text().splitlines()
-    return next(Path(it) for it in folders if it.startswith("/sys/fs/cgroup/pids/"))
+    directories = (STATE / "control.cgroups").read_text().splitlines()
+    return next(Path(it) for it in directories if it.startswith("/sys/fs/cgroup/pids/"))
 
 
 def find_process(cgroups, program):
@@ -58,7 +58,7 @@ class Pod:
         pid = find_process(f"cluster-{self.node}-*", "pause")
         return ["nsenter", f"--net=/proc/{pid}/ns/net"]
 
-    def data_folder(self):
+    def data_directory(self):
         volumes = STATE / self.node / "lib/kubelet/pods" / self.uid / "volumes"
         return volumes / "kubernetes.io~empty-dir/data"
 

@@ -30,8 +30,8 @@ class Settings:
         self.runs = number("RUNS", 1)
         self.jobs = number("JOBS", 8)
         self.patience = number("PATIENCE", 120)
-        self.programs = folder_with("PROGRAMS", ["quorate", SERVICE])
-        self.examples = folder_with("EXAMPLES", ["replicas.yaml"])
+        self.programs = directory_with("PROGRAMS", ["quorate", SERVICE])
+        self.examples = directory_with("EXAMPLES", ["replicas.yaml"])
         self.out = Path(os.environ["OUT"]).resolve()
         if any(self.out.glob("*")):
             raise Failure(f"OUT={self.out} is not empty")
@@ -44,12 +44,12 @@ def number(variable, default):
     return int(text)
 
 
-def folder_with(variable, files):
-    folder = Path(os.environ[variable]).resolve()
+def directory_with(variable, files):
+    directory = Path(os.environ[variable]).resolve()
     for file in files:
-        if not (folder / file).is_file():
-            raise Failure(f"{variable}={folder} lacks {file}")
-    return folder
+        if not (directory / file).is_file():
+            raise Failure(f"{variable}={directory} lacks {file}")
+    return directory
 
 
 def plan(settings, names):

@@ -187,7 +187,7 @@ def force_all(trial):
 
 
 def lose(trial, count):
-    """Ends pods with their folders, the leader first. A deletion alone would send SIGTERM."""
+    """Ends pods with their directories, the leader first. A deletion alone would send SIGTERM."""
     trial.start()
     leader = trial.leader()
     pods = sorted(trial.pods(), key=lambda pod: pod.name != leader)[:count]
@@ -214,7 +214,7 @@ def conformance(trial):
 @scenario()
 def large_config(trial):
     trial.needs_leader = False
-    run(trial.settings.programs / "check-kubernetes-anchor", trial.namespace, trial.folder)
+    run(trial.settings.programs / "check-kubernetes-anchor", trial.namespace, trial.directory)
 
 
 @scenario()
@@ -344,7 +344,7 @@ def crash_all(trial):
     trial.settle()
     pods = trial.pods()
     for pod in pods:
-        (pod.data_folder() / "crash").touch()
+        (pod.data_directory() / "crash").touch()
         os.kill(pod.process(program), signal.SIGKILL)
     trial.wait(lambda: crash_loops(trial) == len(pods), "no crash loop")
     trial.kubectl("rollout", "undo", trial.workload)
@@ -379,7 +379,7 @@ def bad_value(trial):
         trial.quorate("config", "set", "mode", '"harmful"', "--no-wait")
     trial.wait(lambda: crash_loops(trial) == len(trial.pods()), "no crash loop")
     began = time.monotonic()
-    trial.through_anchor("config", "set", "mode", '"good"', f"--keep-in={trial.folder}")
+    trial.through_anchor("config", "set", "mode", '"good"', f"--keep-in={trial.directory}")
     trial.notes["command"] = f"{time.monotonic() - began:.0f}s"
     # Until now the value has killed each process that could lead.
     trial.event = time.time()

@@ -73,7 +73,7 @@ def first_secret(trial):
 
 
 def capture_shows_write(trial):
-    path = trial.folder / "capture"
+    path = trial.directory / "capture"
     command = [*trial.pods()[0].in_network(), sys.executable, "-c", CAPTURE]
     with open(path, "wb") as file, subprocess.Popen(command, stdin=subprocess.PIPE, stdout=file):
         trial.wait(lambda: path.stat().st_size, "the capture has not begun")

@@ -38,7 +38,7 @@ class Trial:
         self.victims = set()
         self.disturbed = 0  # when all pods of the first start were ready
         self.namespace = f"{name.replace('+', '-')[:50]}-{random.getrandbits(24):06x}"
-        self.folder = settings.out / f"{name}.{run}"
+        self.directory = settings.out / f"{name}.{run}"
         self.columns = {}
         self.notes = {}
         self.complaints = []
@@ -65,7 +65,7 @@ class Trial:
         columns = self.columns | self.notes | {"load": f"{os.getloadavg()[0]:.0f}"}
         figures = " ".join(f"{name}={value}" for name, value in columns.items())
         reasons = "".join(f"; {it}" for it in self.complaints)
-        return f"{verdict:4} {self.folder.name:24} {figures}{reasons}"
+        return f"{verdict:4} {self.directory.name:24} {figures}{reasons}"
 
     @contextmanager
     def complaining(self):
@@ -78,7 +78,7 @@ class Trial:
             self.complaints.append(f"the test itself has failed: {error!r}")
 
     def set_up(self, cleanup):
-        logs = self.folder / "pods"
+        logs = self.directory / "pods"
         logs.mkdir(parents=True)
         metadata = {"name": self.namespace, "labels": {LABEL: self.namespace}}
         self.create({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
@@ -87,7 +87,7 @@ class Trial:
         self.set_secrets(self.secret)
         manifest = self.manifest()
         has_secret = "QUORATE_SECRET" in manifest.text()
-        flag = f"--secret-file={self.folder / 'secret'}" if has_secret else "--plaintext"
+        flag = f"--secret-file={self.directory / 'secret'}" if has_secret else "--plaintext"
         self.command = [self.settings.programs / "quorate", flag]
         self.observer = Observer(self.namespace, logs, self.command, self.has_lease)
         cleanup.callback(self.observer.close)
@@ -96,14 +96,14 @@ class Trial:
         cleanup.callback(self.workloads.close)
 
     def tear_down(self):
-        (self.folder / "end").write_text(self.kubectl("get", "pods,events", "-o", "wide"))
+        (self.directory / "end").write_text(self.kubectl("get", "pods,events", "-o", "wide"))
         self.kubectl("delete", "namespace,pv", "-l", f"{LABEL}={self.namespace}", "--wait=false")
         self.kubectl("delete", "pods", "--all", "--now", "--wait=false")
 
     def evaluate(self):
         steps = self.observer.steps()
         terms = self.observer.terms()
-        (self.folder / "record").write_text("".join(f"{it}\n" for it in terms + steps))
+        (self.directory / "record").write_text("".join(f"{it}\n" for it in terms + steps))
         is_counting = self.is_counting()
         self.columns["leader"] = "yes" if is_counting else "no"
         self.columns |= judge.timing(steps, self.applied, time.time())
@@ -142,7 +142,7 @@ class Trial:
     # What an operator does.
 
     def kubectl(self, *arguments, stdin=""):
-        with open(self.folder / "commands", "a") as log:
+        with open(self.directory / "commands", "a") as log:
             print(time.strftime("%T", time.gmtime()), "kubectl", *arguments, file=log)
         return kubectl("-n", self.namespace, *arguments, stdin=stdin)
 
@@ -155,7 +155,7 @@ class Trial:
         item = dict(apiVersion="v1", kind="Secret", metadata={"name": "quorate"})
         item["stringData"] = {"secret": ",".join(values)}
         self.kubectl("apply", "--validate=false", "-f", "-", stdin=json.dumps(item))
-        with open(self.folder / "secret", "a") as file:
+        with open(self.directory / "secret", "a") as file:
             print(*values, file=file)
 
     def create(self, item):
@@ -172,7 +172,7 @@ class Trial:
         has_counted = bool(self.observer.steps())
         path = self.settings.examples / self.scenario.manifest
         if manifest or self.variants:
-            path = self.folder / "manifest.json"
+            path = self.directory / "manifest.json"
             path.write_text((manifest or self.manifest()).text())
         self.kubectl("apply", "-f", path)
         # The times of a first start count from here, because kubectl can validate the file for a
@@ -184,7 +184,7 @@ class Trial:
         """With only the anchor's key, the command reaches the API and no pod, as from a laptop."""
         variables = [
             f"QUORATE_ANCHOR=kubernetes:{self.namespace}/counter",
-            f"QUORATE_ANCHOR_KEY_FILE={self.folder / 'secret'}",
+            f"QUORATE_ANCHOR_KEY_FILE={self.directory / 'secret'}",
             "QUORATE_GROUP_NAME=counter",
         ]
         return run("env", *variables, self.command[0], *arguments)

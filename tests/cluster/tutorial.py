@@ -19,13 +19,13 @@ def follow(trial):
     blocks = re.findall(r"```sh\n(.*?)```", section, re.S)
     deploy, delete_leader, remove = [it for it in blocks if "kubectl" in it]
     trial.kubectl("delete", "secret", "quorate")
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "quorate").symlink_to(ROOT)
-        Path(folder, "billing").mkdir()
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "quorate").symlink_to(ROOT)
+        Path(directory, "billing").mkdir()
 
         def shell(script):
             kubectl = f'kubectl() {{ command kubectl -n {trial.namespace} "$@"; }}'
-            script = f"cd {folder}/billing\n{kubectl}\n{script}"
+            script = f"cd {directory}/billing\n{kubectl}\n{script}"
             return run("timeout", 3 * trial.settings.patience, "bash", "-e", "-c", script)
 
         shell(deploy)

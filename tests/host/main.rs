@@ -41,8 +41,8 @@ fn quorate_enables_no_cryptography_provider_of_rustls() {
     reason = "programs call `ClientConfig::builder`, which later versions of rustls advise against"
 )]
 async fn using_tls_does_not_install_a_default_rustls_crypto_provider_in_the_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |file: &str| folder.path().join(file);
+    let dir = tempfile::tempdir().unwrap();
+    let path = |file: &str| dir.path().join(file);
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -34,9 +34,9 @@ async fn all(client: &Client, prefix: &str) -> Vec<KeyValue> {
     client.range(KeyRange::prefix(prefix)).await.unwrap().entries
 }
 
-/// The data folders and addresses of three founders that have not formed a group yet.
+/// The data directories and addresses of three founders that have not formed a group yet.
 struct Founders {
-    folder: TempDir,
+    dir: TempDir,
     addresses: Vec<String>,
 }
 
@@ -44,11 +44,11 @@ impl Founders {
     fn new() -> Self {
         let mut addresses = addresses(3);
         addresses.sort();
-        Self { folder: tempfile::tempdir().unwrap(), addresses }
+        Self { dir: tempfile::tempdir().unwrap(), addresses }
     }
 
     fn data(&self, founder: usize) -> PathBuf {
-        self.folder.path().join(format!("founder-{founder}"))
+        self.dir.path().join(format!("founder-{founder}"))
     }
 
     async fn restore(&self, founder: usize, path: &Path) -> Restored {
@@ -109,7 +109,7 @@ async fn write_before(client: &Client) -> StateBefore {
     StateBefore { keys: all(client, "kept/").await, lease, token, compacted, last }
 }
 
-/// Backs up a group during writes, inspects the backup, restores it into three folders, and founds a new group from
+/// Backs up a group during writes, inspects the backup, restores it into three directories, and founds a new group from
 /// them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_can_be_founded_from_a_backup() {
@@ -118,8 +118,8 @@ async fn a_group_can_be_founded_from_a_backup() {
     let keep_alive = group.client(0).lease_keep_alive(before.lease).await;
     keep_alive.unwrap();
     let load = Load::start([group.client(0), group.client(1)]);
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("backup");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backup");
     let follower = (group.leader().await + 1) % 3;
     group.node(follower).ready().await.unwrap();
     let mut info = backup(group.node(follower), &path).await;
@@ -217,9 +217,9 @@ async fn check_expiry(client: &Client, lease: LeaseId) {
 /// In a restored group, a member that gets a snapshot instead of log entries has the restored keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_of_a_restored_group_includes_the_restored_keys() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("backup");
-    let old = builder(&folder.path().join("old")).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backup");
+    let old = builder(&dir.path().join("old")).solo().await.unwrap();
     let before = write_before(&old.client()).await;
     backup(&old, &path).await;
     old.shutdown().await.unwrap();
@@ -260,10 +260,10 @@ async fn until_equal(nodes: &[Node]) -> bool {
 
 /// Founders keep their restored state if a founding fails. A group of one can be restored too.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_folder_keeps_its_state_if_founding_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("backup");
-    let old = builder(&folder.path().join("old")).solo().await.unwrap();
+async fn a_restored_directory_keeps_its_state_if_founding_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backup");
+    let old = builder(&dir.path().join("old")).solo().await.unwrap();
     let written = old.client().put("k", "v").await.unwrap();
     backup(&old, &path).await;
     old.shutdown().await.unwrap();
@@ -287,7 +287,7 @@ async fn a_restored_folder_keeps_its_state_if_founding_fails() {
     assert_eq!(kv.mod_revision, written);
     shutdown(nodes).await;
 
-    let data = folder.path().join("solo");
+    let data = dir.path().join("solo");
     Backup::restore(&path, &data).await.unwrap();
     for _ in 0..3 {
         let node = builder(&data).solo().await.unwrap();
@@ -317,9 +317,9 @@ fn check_difference_is_reported(started: Vec<Result<Node>>, texts: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn founders_with_different_restored_states_do_not_form_a_group() {
-    let folder = tempfile::tempdir().unwrap();
-    let paths = ["one", "two"].map(|name| folder.path().join(name));
-    let old = builder(&folder.path().join("old")).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let paths = ["one", "two"].map(|name| dir.path().join(name));
+    let old = builder(&dir.path().join("old")).solo().await.unwrap();
     old.client().put("k", "1").await.unwrap();
     let first = backup(&old, &paths[0]).await.revision.get();
     old.client().put("k", "2").await.unwrap();
@@ -349,9 +349,9 @@ async fn founders_with_different_restored_states_do_not_form_a_group() {
 }
 
 #[tokio::test]
-async fn a_restore_into_a_data_folder_in_use_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, data) = (folder.path().join("backup"), folder.path().join("data"));
+async fn a_restore_into_a_data_directory_in_use_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, data) = (dir.path().join("backup"), dir.path().join("data"));
     let node = builder(&data).solo().await.unwrap();
     let written = node.client().put("k", "v").await.unwrap();
     backup(&node, &path).await;
@@ -367,12 +367,12 @@ async fn a_restore_into_a_data_folder_in_use_is_refused() {
     node.shutdown().await.unwrap();
 }
 
-/// A refused backup leaves the folder empty. A node refuses to start in a folder whose restore was interrupted.
+/// A refused backup leaves the directory empty. A node refuses to start in a directory whose restore was interrupted.
 #[tokio::test]
 async fn a_truncated_backup_is_refused_and_no_node_starts_from_an_interrupted_restore() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, data) = (folder.path().join("backup"), folder.path().join("data"));
-    let node = builder(&folder.path().join("old")).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (path, data) = (dir.path().join("backup"), dir.path().join("data"));
+    let node = builder(&dir.path().join("old")).solo().await.unwrap();
     node.client().put("k", vec![1; 500]).await.unwrap();
     backup(&node, &path).await;
     node.shutdown().await.unwrap();
@@ -389,9 +389,9 @@ async fn a_truncated_backup_is_refused_and_no_node_starts_from_an_interrupted_re
         let left: Vec<_> = fs::read_dir(&data).unwrap().map(|it| it.unwrap().file_name()).collect();
         assert_eq!(left, ["LOCK"]);
     }
-    let missing = Backup::restore(folder.path().join("missing"), folder.path().join("none")).await;
+    let missing = Backup::restore(dir.path().join("missing"), dir.path().join("none")).await;
     refused(missing, ErrorKind::Storage, "cannot read");
-    assert!(!folder.path().join("none").exists(), "the directory was created");
+    assert!(!dir.path().join("none").exists(), "the directory was created");
     fs::write(&path, &whole).unwrap();
     // A power loss at the very end of a restore: all data is there, and so is the marker file.
     Backup::restore(&path, &data).await.unwrap();
@@ -440,8 +440,8 @@ impl AsyncWrite for LimitedWriter {
 /// Neither a writer that fails nor one that blocks affects the node or delays its shutdown.
 #[tokio::test]
 async fn a_failing_or_blocked_backup_writer_does_not_affect_the_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     let client = node.client();
     for key in 0..20 {
         client.put(format!("k{key}"), vec![1; 100_000]).await.unwrap();
@@ -461,17 +461,17 @@ async fn a_failing_or_blocked_backup_writer_does_not_affect_the_node() {
 /// The futures of backup and restore do not need a tokio runtime.
 #[test]
 fn backups_work_on_any_executor() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, data) = (folder.path().join("backup"), folder.path().join("new"));
+    let dir = tempfile::tempdir().unwrap();
+    let (path, data) = (dir.path().join("backup"), dir.path().join("new"));
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let node = runtime.block_on(builder(&folder.path().join("old")).solo()).unwrap();
+    let node = runtime.block_on(builder(&dir.path().join("old")).solo()).unwrap();
     let mut bytes = Vec::new();
     let info = futures::executor::block_on(node.backup(&mut bytes)).unwrap();
     fs::write(&path, bytes).unwrap();
     assert_eq!(futures::executor::block_on(Backup::inspect(&path)).unwrap(), info);
     futures::executor::block_on(Backup::restore(&path, &data)).unwrap();
-    // Dropping the future ends its thread, which releases the folder.
-    let other = folder.path().join("other");
+    // Dropping the future ends its thread, which releases the directory.
+    let other = dir.path().join("other");
     drop(futures::executor::block_on(async {
         let restore = Box::pin(Backup::restore(&path, &other));
         futures::poll!(restore)
@@ -489,8 +489,8 @@ fn backups_work_on_any_executor() {
 
 #[tokio::test]
 async fn a_snapshot_rate_that_was_set_limits_the_backup_of_a_client() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).snapshot_rate(1 << 20).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).snapshot_rate(1 << 20).solo().await.unwrap();
     for key in 0..8 {
         node.client().put(key.to_string(), vec![7; 1 << 18]).await.unwrap();
     }

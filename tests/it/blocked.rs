@@ -122,17 +122,17 @@ impl Layer<Registry> for Blocker {
 }
 
 async fn node_and_remote_client() -> (TempDir, Node, Client) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let address = free_address();
-    let node = Node::builder(folder.path()).listen(&*address).solo().await.unwrap();
-    (folder, node, Client::connect([address]).await.unwrap())
+    let node = Node::builder(dir.path()).listen(&*address).solo().await.unwrap();
+    (dir, node, Client::connect([address]).await.unwrap())
 }
 
 #[tokio::test]
 async fn work_stops_while_the_runtime_of_a_replica_is_blocked() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let address = free_address();
-    let builder = Node::builder(folder.path()).listen(&*address).group_name("test");
+    let builder = Node::builder(dir.path()).listen(&*address).group_name("test");
     let replica = builder.autopilot(Autopilot::dns(&*address, 1)).await.unwrap();
     Blocker::default().check_blocked_runtime(&replica.client(), "a task").await;
 }
@@ -141,7 +141,7 @@ async fn work_stops_while_the_runtime_of_a_replica_is_blocked() {
 async fn work_stops_while_the_runtime_of_a_node_and_the_log_are_blocked() {
     if is_alone("blocked::work_stops_while_the_runtime_of_a_node_and_the_log_are_blocked") {
         let blocker = Blocker::subscribed();
-        let (_folder, node, _) = node_and_remote_client().await;
+        let (_dir, node, _) = node_and_remote_client().await;
         blocker.check_blocked_runtime(&node.client(), "a session is lost").await;
     }
 }
@@ -150,7 +150,7 @@ async fn work_stops_while_the_runtime_of_a_node_and_the_log_are_blocked() {
 async fn a_remote_client_logs_a_loss_only_after_the_work_has_stopped() {
     if is_alone("blocked::a_remote_client_logs_a_loss_only_after_the_work_has_stopped") {
         let blocker = Blocker::subscribed();
-        let (_folder, node, client) = node_and_remote_client().await;
+        let (_dir, node, client) = node_and_remote_client().await;
         blocker.check(&client, "a session is lost", async { drop(node) }).await;
     }
 }
@@ -159,7 +159,7 @@ async fn a_remote_client_logs_a_loss_only_after_the_work_has_stopped() {
 #[tokio::test]
 async fn the_warnings_of_an_outage_set_no_subscriber() {
     if is_alone("blocked::the_warnings_of_an_outage_set_no_subscriber") {
-        let (_folder, node, client) = node_and_remote_client().await;
+        let (_dir, node, client) = node_and_remote_client().await;
         let session = client.session(TTL).await.unwrap();
         // A task of another type causes the same kind of warning as a recipe in an outage.
         client.queue::<bool>("tasks").push(&true).await.unwrap();
@@ -172,7 +172,7 @@ async fn the_warnings_of_an_outage_set_no_subscriber() {
 
 #[tokio::test]
 async fn work_of_a_remote_client_stops_while_the_callbacks_of_a_config_are_blocked() {
-    let (_folder, node, client) = node_and_remote_client().await;
+    let (_dir, node, client) = node_and_remote_client().await;
     let blocker = Blocker::default();
     let (calls, mut called) = watch::channel(0);
     let own = blocker.clone();

@@ -375,11 +375,11 @@ async fn a_cancelled_connect_call_closes_its_connections() {
     setup.stop().await;
 }
 
-/// After a dropped start, backup or restore the folder can be used again.
+/// After a dropped start, backup or restore the directory can be used again.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_folder_is_usable_after_a_cancelled_start_backup_or_restore() {
-    let folder = tempfile::tempdir().unwrap();
-    let (data, path) = (folder.path().join("data"), folder.path().join("backup"));
+async fn a_data_directory_is_usable_after_a_cancelled_start_backup_or_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, path) = (dir.path().join("data"), dir.path().join("backup"));
     let node = until_success(is_busy, || Node::builder(&data).heartbeat(HEARTBEAT).solo()).await;
     at_each_point(|_| node.ready()).await.unwrap();
     check_never_completes(|| node.failed()).await;
@@ -409,7 +409,7 @@ async fn a_data_folder_is_usable_after_a_cancelled_start_backup_or_restore() {
     assert_eq!(at_each_point(|_| Backup::inspect(&path)).await.unwrap().keys, 200);
     node.shutdown().await.unwrap();
 
-    let restored = folder.path().join("restored");
+    let restored = dir.path().join("restored");
     let restore = async {
         let mut point = 1;
         loop {
@@ -425,7 +425,7 @@ async fn a_data_folder_is_usable_after_a_cancelled_start_backup_or_restore() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, restore).await.expect("the folder stays open");
+    timeout(PATIENCE, restore).await.expect("the directory stays open");
     let node =
         until_success(is_busy, || Node::builder(&restored).heartbeat(HEARTBEAT).solo()).await;
     assert_eq!(node.client().range(..).count_only().await.unwrap().count, 200);
@@ -441,9 +441,9 @@ async fn a_data_folder_is_usable_after_a_cancelled_start_backup_or_restore() {
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_that_are_cancelled_and_retried_take_effect_once() {
     let setup = Setup::start().await;
-    let (folder, seed) = (tempfile::tempdir().unwrap(), setup.group.addresses[0].clone());
+    let (dir, seed) = (tempfile::tempdir().unwrap(), setup.group.addresses[0].clone());
     let join = async |name: String| {
-        let (data, address) = (folder.path().join(name), addresses(1).remove(0));
+        let (data, address) = (dir.path().join(name), addresses(1).remove(0));
         let builder = || Node::builder(&data).heartbeat(HEARTBEAT).listen(&address);
         let node = until_success(is_busy, || builder().join([&seed])).await;
         node.ready().await.unwrap();
@@ -471,9 +471,9 @@ async fn membership_changes_that_are_cancelled_and_retried_take_effect_once() {
 /// Founders whose `form` is dropped and repeated still found exactly one group.
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelling_and_retrying_the_formation_of_a_group_creates_exactly_one_group() {
-    let (folder, addresses) = (tempfile::tempdir().unwrap(), addresses(3));
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), addresses(3));
     let form = async |founder: usize| {
-        let data = folder.path().join(founder.to_string());
+        let data = dir.path().join(founder.to_string());
         let builder = || Node::builder(&data).heartbeat(HEARTBEAT).listen(&addresses[founder]);
         until_success(is_busy, || builder().form(addresses.clone())).await
     };

@@ -164,12 +164,12 @@ async fn sessions_with_a_short_ttl_survive_an_endpoint_that_hangs() {
 
 /// A member that replies but is cut off from the group gets no new events. Its watches move to another member.
 async fn a_watch_leaves_a_member_without_a_quorum() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let listening = addresses(3);
     let proxies = join_all(listening.iter().map(|address| Proxy::to(address))).await;
     let advertised: Vec<String> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
     let start = |node: usize| {
-        let builder = Node::builder(folder.path().join(format!("{node}"))).heartbeat(HEARTBEAT);
+        let builder = Node::builder(dir.path().join(format!("{node}"))).heartbeat(HEARTBEAT);
         builder.listen(&listening[node]).advertise(&advertised[node]).form(advertised.clone())
     };
     let nodes = try_join_all((0..3).map(start)).await.unwrap();
@@ -191,9 +191,9 @@ async fn a_watch_leaves_a_member_without_a_quorum() {
 /// A device in the network drops open connections without closing them. The client opens new ones, though it knows only
 /// one endpoint.
 async fn dead_connections_are_replaced() {
-    let (folder, address) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
+    let (dir, address) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
     let proxy = Proxy::to(&address).await;
-    let builder = Node::builder(folder.path()).heartbeat(HEARTBEAT).listen(&address);
+    let builder = Node::builder(dir.path()).heartbeat(HEARTBEAT).listen(&address);
     let node = builder.advertise(&proxy.address).solo().await.unwrap();
     let client = Client::connect([proxy.address.clone()]).await.unwrap();
     let mut watch = client.watch("k").await.unwrap();
@@ -216,11 +216,11 @@ async fn dead_connections_are_replaced() {
 /// A service may start before its group.
 #[tokio::test(flavor = "multi_thread")]
 async fn connecting_waits_until_the_group_starts() {
-    let (folder, address) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
+    let (dir, address) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
     let connecting = tokio::spawn(Client::connect([address.clone()]));
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!connecting.is_finished(), "the client has given up");
-    let node = Node::builder(folder.path()).heartbeat(HEARTBEAT).listen(&address).solo();
+    let node = Node::builder(dir.path()).heartbeat(HEARTBEAT).listen(&address).solo();
     let node = node.await.unwrap();
     connecting.await.unwrap().unwrap().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
@@ -314,10 +314,10 @@ async fn the_error_names_all_unreachable_endpoints() {
 
 /// The error also names endpoints that accept calls and never reply.
 async fn the_error_names_endpoints_that_never_reply() {
-    let (folder, address) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
+    let (dir, address) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
     let proxies = join_all((0..3).map(|_| Proxy::to(&address))).await;
     let advertised: Vec<String> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
-    let builder = Node::builder(folder.path()).heartbeat(HEARTBEAT).listen(&address);
+    let builder = Node::builder(dir.path()).heartbeat(HEARTBEAT).listen(&address);
     let node = builder.advertise(&advertised[0]).solo().await.unwrap();
     let client = Client::connect(advertised.clone()).await.unwrap();
     client.put("k", "v").await.unwrap();
@@ -336,8 +336,8 @@ async fn calls_fail_if_the_group_was_replaced_by_another() {
     let address = addresses(1).remove(0);
     let proxies = join_all((0..3).map(|_| Proxy::to(&address))).await;
     let advertised: Vec<String> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
-    let start = async |folder: &tempfile::TempDir| {
-        let builder = Node::builder(folder.path()).heartbeat(HEARTBEAT).listen(&address);
+    let start = async |dir: &tempfile::TempDir| {
+        let builder = Node::builder(dir.path()).heartbeat(HEARTBEAT).listen(&address);
         builder.advertise(&advertised[0]).solo().await.unwrap()
     };
     let node = start(&old).await;

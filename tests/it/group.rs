@@ -56,11 +56,11 @@ async fn a_leader_whose_process_ends_is_replaced_at_once() {
 /// A process that ends slowly closes its port later than its connections. Here a proxy keeps the port open.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_port_closes_late_is_replaced_before_the_election_timeout() {
-    let (folder, ports) = (tempfile::tempdir().unwrap(), addresses(3));
+    let (dir, ports) = (tempfile::tempdir().unwrap(), addresses(3));
     let mut proxies = join_all(ports.iter().map(|port| Proxy::to(port))).await;
     let advertised: Vec<_> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
     let start = async |member: usize| {
-        let builder = Node::builder(folder.path().join(member.to_string()));
+        let builder = Node::builder(dir.path().join(member.to_string()));
         let builder = builder.listen(&ports[member]).advertise(&advertised[member]);
         let node = builder.heartbeat(Duration::from_secs(4)).form(&advertised).await.unwrap();
         node.ready().await.unwrap();
@@ -108,7 +108,7 @@ async fn the_lock_of_a_dropped_node_is_released_without_waiting_for_its_time_to_
         let _guard = session.lock("job").await.unwrap();
         group.drop_node(holder);
         if round < 2 {
-            // The next process on the same folder ends the sessions of this one.
+            // The next process on the same directory ends the sessions of this one.
             group.restart(holder).await;
         }
         let next = group.client((holder + 1) % 3).session(ttl).await.unwrap();
@@ -152,8 +152,8 @@ async fn requests_that_are_not_polled_do_not_block_others() {
 /// Local reads complete immediately. A task that only reads must still yield to the runtime.
 #[tokio::test]
 async fn a_task_that_only_reads_yields_to_the_runtime() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = quorate::Node::builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = quorate::Node::builder(dir.path()).solo().await.unwrap();
     let client = node.client();
     client.put("k", "v").await.unwrap();
     let reads = async {

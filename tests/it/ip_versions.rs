@@ -23,8 +23,8 @@ fn enter(test: &str, steps: &[&str]) -> bool {
     is_alone_by("unshare", &arguments, &format!("ip_versions::{test}"))
 }
 
-fn node(folder: &Path, listen: &str) -> NodeBuilder {
-    Node::builder(folder).listen(listen).group_name("jobs").plaintext()
+fn node(dir: &Path, listen: &str) -> NodeBuilder {
+    Node::builder(dir).listen(listen).group_name("jobs").plaintext()
 }
 
 fn anchored() -> Autopilot {
@@ -43,8 +43,8 @@ async fn with_only_ipv6_each_kind_of_start_names_the_address_to_listen_on() {
     if !enter("with_only_ipv6_each_kind_of_start_names_the_address_to_listen_on", &[IPV6, NAME]) {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let on_ipv4 = node(folder.path(), "0.0.0.0:7401");
+    let dir = tempfile::tempdir().unwrap();
+    let on_ipv4 = node(dir.path(), "0.0.0.0:7401");
     assert_advises(&on_ipv4.clone().open_replica(anchored()).await.unwrap_err(), "[::]:7401");
     for own in ["[2001:db8::2]:7401", "pod:7401"] {
         let deaf = || on_ipv4.clone().advertise(own);
@@ -53,7 +53,7 @@ async fn with_only_ipv6_each_kind_of_start_names_the_address_to_listen_on() {
         assert_advises(&deaf().form([own]).await.unwrap_err(), "[::]:7401");
         assert_advises(&deaf().join(["[::1]:7402"]).await.unwrap_err(), "[::]:7401");
     }
-    let advised = node(folder.path(), "[::]:7401");
+    let advised = node(dir.path(), "[::]:7401");
     advised.clone().open_replica(anchored()).await.unwrap().shutdown().await.unwrap();
     let _node = advised.advertise("pod:7401").solo().await.unwrap();
     let client = Client::builder().endpoints(["pod:7401"]).plaintext().connect().await.unwrap();
@@ -68,8 +68,8 @@ async fn an_ipv6_address_that_may_be_forwarded_to_ipv4_is_accepted() {
     }
     let _proxy = TcpListener::bind("[2001:db8::2]:7401").unwrap();
     for advertised in ["[2001:db8::2]:7401", "[2001:db8::2]:7402", "[2001:db8::3]:7401"] {
-        let folder = tempfile::tempdir().unwrap();
-        let started = node(folder.path(), "0.0.0.0:7401").advertise(advertised).solo().await;
+        let dir = tempfile::tempdir().unwrap();
+        let started = node(dir.path(), "0.0.0.0:7401").advertise(advertised).solo().await;
         started.unwrap().shutdown().await.unwrap();
     }
 }
@@ -80,8 +80,8 @@ async fn ipv4_is_announced_only_if_the_ipv6_wildcard_includes_it() {
     if !enter("ipv4_is_announced_only_if_the_ipv6_wildcard_includes_it", &[IPV4]) {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let on_ipv6 = node(folder.path(), "[::]:7401");
+    let dir = tempfile::tempdir().unwrap();
+    let on_ipv6 = node(dir.path(), "[::]:7401");
     let advertising = on_ipv6.clone().advertise("198.51.100.2:7401");
     advertising.clone().solo().await.unwrap().shutdown().await.unwrap();
     // This setting belongs to the namespace.

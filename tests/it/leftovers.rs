@@ -72,13 +72,13 @@ fn a_name_or_address_option_with_a_comment_or_unexpanded_variable_is_refused() {
 
 #[tokio::test]
 async fn a_path_with_a_comment_or_unexpanded_variable_is_accepted_only_if_it_holds_a_member() {
-    let folder = tempfile::tempdir().unwrap();
-    let [data, log, restored] = ["data # SSD", "$LOG", "$NEW"].map(|it| folder.path().join(it));
+    let dir = tempfile::tempdir().unwrap();
+    let [data, log, restored] = ["data # SSD", "$LOG", "$NEW"].map(|it| dir.path().join(it));
     let mut options = read(&[("SOLO", "true"), ("GROUP_NAME", "jobs # live")]).unwrap();
     (options.data_dir, options.log_dir) = (Some(data.clone()), Some(log.clone()));
     bad_option(options.start().await, &["QUORATE_DATA_DIR", "a comment"]);
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
-    // A script that starts the service may create the folder from the same variable.
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    // A script that starts the service may create the directory from the same variable.
     std::fs::create_dir(&data).unwrap();
     bad_option(options.start().await, &["QUORATE_DATA_DIR", "a comment"]);
 
@@ -88,7 +88,7 @@ async fn a_path_with_a_comment_or_unexpanded_variable_is_accepted_only_if_it_hol
     let mut backup = Vec::new();
     node.backup(&mut backup).await.unwrap();
     node.shutdown().await.unwrap();
-    let file = folder.path().join("backup");
+    let file = dir.path().join("backup");
     std::fs::write(&file, backup).unwrap();
     Backup::restore(&file, &restored).await.unwrap();
 
@@ -102,8 +102,8 @@ async fn a_path_with_a_comment_or_unexpanded_variable_is_accepted_only_if_it_hol
 
 #[tokio::test]
 async fn a_quoted_path_or_group_name_is_refused_also_for_an_existing_member() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().to_str().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().to_str().unwrap();
     Node::builder(data).group_name("jobs").solo().await.unwrap().shutdown().await.unwrap();
     let plain = read(&[("SOLO", "true"), ("DATA_DIR", data), ("GROUP_NAME", "jobs")]).unwrap();
     for (open, close) in [('"', '"'), ('\'', '\''), ('“', '”')] {

@@ -28,24 +28,24 @@ fn starts_and_stops() {
     if std::env::var("QUORATE_TEST_LIFECYCLE").is_err() {
         return;
     }
-    let (folder, address) = (tempfile::tempdir().unwrap(), free_address());
+    let (dir, address) = (tempfile::tempdir().unwrap(), free_address());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         // The first rounds create what stays for the life of the process, such as LMDB's table of environments.
         for _ in 0..3 {
-            round(folder.path(), &address).await;
+            round(dir.path(), &address).await;
         }
         let before = at_rest();
         let rounds = if is_thorough() { 200 } else { 30 };
         for _ in 0..rounds {
-            round(folder.path(), &address).await;
+            round(dir.path(), &address).await;
         }
         assert_eq!(before, at_rest(), "threads and files; the threads are {:?}", names());
     });
 }
 
-async fn round(folder: &Path, address: &str) {
-    let node = Node::builder(folder).listen(address).heartbeat(HEARTBEAT).solo().await.unwrap();
+async fn round(dir: &Path, address: &str) {
+    let node = Node::builder(dir).listen(address).heartbeat(HEARTBEAT).solo().await.unwrap();
     let client = node.client();
     let mut watch = client.watch(KeyRange::prefix("k")).await.unwrap();
     let session = client.session(Duration::from_secs(2)).await.unwrap();
@@ -79,14 +79,14 @@ fn names() -> Vec<String> {
     tasks.filter_map(|task| name(task.unwrap()).ok()).collect()
 }
 
-/// Dropping a node acts like a crash: no acknowledged write is lost, and the folder can be opened again as soon as the
+/// Dropping a node acts like a crash: no acknowledged write is lost, and the directory can be opened again as soon as the
 /// threads of the node have ended.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_node_can_be_started_again() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for round in 0..20 {
-        let start = || Node::builder(folder.path()).heartbeat(HEARTBEAT).solo();
-        let node = wait_for("the folder is free", || {
+        let start = || Node::builder(dir.path()).heartbeat(HEARTBEAT).solo();
+        let node = wait_for("the directory is free", || {
             let started =
                 tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(start()));
             match started {
@@ -115,23 +115,23 @@ async fn a_dropped_node_can_be_started_again() {
 /// A node can be dropped outside of any runtime, and inside a runtime that must not be blocked.
 #[test]
 fn a_node_can_be_dropped_inside_and_outside_of_a_runtime() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let path = folder.path().join("outside");
+    let path = dir.path().join("outside");
     let node = runtime.block_on(Node::builder(&path).heartbeat(HEARTBEAT).solo()).unwrap();
     drop(runtime);
     drop(node);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let node = Node::builder(folder.path().join("inside")).heartbeat(HEARTBEAT).solo();
+        let node = Node::builder(dir.path().join("inside")).heartbeat(HEARTBEAT).solo();
         drop(node.await.unwrap());
-        // A cancelled start leaves the folder usable too.
-        let path = folder.path().join("given-up");
+        // A cancelled start leaves the directory usable too.
+        let path = dir.path().join("given-up");
         let start = Node::builder(&path).heartbeat(HEARTBEAT).solo();
         let _ = tokio::time::timeout(Duration::from_millis(1), start).await;
     });
-    let path = folder.path().join("given-up");
-    let node = wait_for("the folder is free", || {
+    let path = dir.path().join("given-up");
+    let node = wait_for("the directory is free", || {
         runtime.block_on(Node::builder(&path).heartbeat(HEARTBEAT).solo()).ok()
     });
     runtime.block_on(node.shutdown()).unwrap();
@@ -143,8 +143,8 @@ fn waiting_calls_fail_when_their_node_ends() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         for orderly in [true, false] {
-            let folder = tempfile::tempdir().unwrap();
-            let node = Node::builder(folder.path()).heartbeat(HEARTBEAT).solo().await.unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            let node = Node::builder(dir.path()).heartbeat(HEARTBEAT).solo().await.unwrap();
             let client = node.client();
             let ttl = Duration::from_secs(30);
             let (one, other) =
@@ -186,9 +186,9 @@ fn waiting_calls_fail_when_their_node_ends() {
 /// Calls of a client run on the runtime of its node, so they can be awaited on any executor.
 #[test]
 fn a_client_works_on_any_executor() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let node = runtime.block_on(Node::builder(folder.path()).heartbeat(HEARTBEAT).solo()).unwrap();
+    let node = runtime.block_on(Node::builder(dir.path()).heartbeat(HEARTBEAT).solo()).unwrap();
     drop(runtime);
     let client = node.client();
     futures::executor::block_on(async {
@@ -206,8 +206,8 @@ fn a_client_works_on_any_executor() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_completes_the_writes_that_the_client_has_queued_for_batching() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).solo().await.unwrap();
     let client = node.client();
     client.put("registered", "v").await.unwrap();
     // This put goes alone, and makes the next ones go in batches.

@@ -1,5 +1,5 @@
-//! The log in a folder of its own: folders that do not belong together are refused and stay as they are, and the log
-//! can be moved. `src/raft/folders/mod.rs` has the steps whose interruption these tests build by hand.
+//! The log in a directory of its own: directories that do not belong together are refused and stay as they are, and the log
+//! can be moved. `src/raft/directories/mod.rs` has the steps whose interruption these tests build by hand.
 
 use crate::bad_input::{builder, refused};
 use crate::kit::addresses;
@@ -12,10 +12,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// Every file below `folder` with its content, and every folder.
-pub(crate) fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// Every file below `dir` with its content, and every directory.
+pub(crate) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
             found.extend(contents(&path));
         }
@@ -24,7 +24,7 @@ pub(crate) fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// A place for the folders of members, which the tests call by name.
+/// A place for the directories of members, which the tests call by name.
 struct Disk(TempDir);
 
 impl Disk {
@@ -32,7 +32,7 @@ impl Disk {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// The folders `data` and `log` of a member that has run once.
+    /// The directories `data` and `log` of a member that has run once.
     async fn with_member() -> Self {
         let disk = Self::new();
         disk.run("data", Some("log"), 1).await;
@@ -58,8 +58,8 @@ impl Disk {
         fs::remove_dir_all(self.at(name)).or_else(|_| fs::remove_file(self.at(name))).unwrap();
     }
 
-    fn names(&self, folder: &str) -> Vec<String> {
-        let names = fs::read_dir(self.at(folder)).unwrap().map(|it| it.unwrap().file_name());
+    fn names(&self, dir: &str) -> Vec<String> {
+        let names = fs::read_dir(self.at(dir)).unwrap().map(|it| it.unwrap().file_name());
         let mut names: Vec<String> = names.map(|name| name.into_string().unwrap()).collect();
         names.sort();
         names
@@ -91,10 +91,10 @@ impl Disk {
     }
 }
 
-const DATA_FOLDER: [&str; 5] = [".gitignore", "CURRENT", "LOCK", "raft", "state-000001"];
+const DATA_DIRECTORY: [&str; 5] = [".gitignore", "CURRENT", "LOCK", "raft", "state-000001"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_with_log_folders_keeps_its_writes_after_a_crash() {
+async fn a_group_with_log_directories_keeps_its_writes_after_a_crash() {
     let (disk, addresses) = (Disk::new(), addresses(3));
     for run in 1..=2 {
         let form = |member: usize| {
@@ -113,7 +113,7 @@ async fn a_group_with_log_folders_keeps_its_writes_after_a_crash() {
 #[tokio::test]
 async fn the_log_link_file_has_a_fixed_format_and_a_damaged_or_newer_one_is_refused() {
     let disk = Disk::with_member().await;
-    assert_eq!(disk.names("data"), DATA_FOLDER);
+    assert_eq!(disk.names("data"), DATA_DIRECTORY);
     assert_eq!(disk.names("log"), [".gitignore", "LOCK", "OWNER", "raft-log"]);
     let link = |starts: u32| {
         let (data, log) = (disk.at("data"), disk.at("log"));
@@ -192,7 +192,7 @@ async fn a_log_dir_that_holds_the_log_or_data_of_another_member_is_refused() {
 }
 
 #[tokio::test]
-async fn only_one_of_two_new_members_starts_if_both_use_the_same_log_folder() {
+async fn only_one_of_two_new_members_starts_if_both_use_the_same_log_directory() {
     let disk = Disk::new();
     let started = join_all(["a", "b"].map(|data| disk.start(data, Some("log")))).await;
     assert_eq!(started.iter().flatten().count(), 1, "{started:?}");
@@ -205,7 +205,7 @@ async fn only_one_of_two_new_members_starts_if_both_use_the_same_log_folder() {
 }
 
 #[tokio::test]
-async fn a_copy_of_the_data_folder_cannot_open_a_log_that_is_in_use() {
+async fn a_copy_of_the_data_directory_cannot_open_a_log_that_is_in_use() {
     let disk = Disk::new();
     let node = disk.start("data", Some("log")).await.unwrap();
     fs::create_dir(disk.at("copy")).unwrap();
@@ -219,7 +219,7 @@ async fn a_copy_of_the_data_folder_cannot_open_a_log_that_is_in_use() {
 }
 
 #[tokio::test]
-async fn a_restored_data_folder_needs_an_empty_log_folder() {
+async fn a_restored_data_directory_needs_an_empty_log_directory() {
     let disk = Disk::with_member().await;
     let mut backup = Vec::new();
     Backup::from_folder(disk.at("data"), Some(&disk.at("log")), &mut backup).await.unwrap();
@@ -237,7 +237,7 @@ async fn a_restored_data_folder_needs_an_empty_log_folder() {
 }
 
 #[tokio::test]
-async fn a_member_starts_from_relocated_data_and_log_folders_but_not_from_an_outdated_copy() {
+async fn a_member_starts_from_relocated_data_and_log_directories_but_not_from_an_outdated_copy() {
     let disk = Disk::with_member().await;
     disk.copy("log", "log-2");
     disk.copy("data", "data-2");
@@ -261,7 +261,7 @@ async fn a_member_starts_even_if_updating_the_start_counter_in_its_log_link_file
 }
 
 #[tokio::test]
-async fn the_log_moves_to_a_log_folder_then_to_another_and_back_to_the_data_folder() {
+async fn the_log_moves_to_a_log_directory_then_to_another_and_back_to_the_data_directory() {
     let disk = Disk::new();
     disk.run("data", None, 1).await;
     let mut before = None;
@@ -269,7 +269,7 @@ async fn the_log_moves_to_a_log_folder_then_to_another_and_back_to_the_data_fold
         disk.rename("data/raft", "data/raft.move");
         disk.refuses("data", before, &["the options name the place where it is"]).await;
         disk.run("data", log, run).await;
-        assert_eq!(disk.names("data"), DATA_FOLDER);
+        assert_eq!(disk.names("data"), DATA_DIRECTORY);
         before.into_iter().for_each(|old| assert_eq!(disk.names(old), [".gitignore", "LOCK"]));
         disk.refuses("data", before, &[]).await;
         disk.run("data", log, run + 1).await;
@@ -279,7 +279,7 @@ async fn the_log_moves_to_a_log_folder_then_to_another_and_back_to_the_data_fold
 }
 
 #[tokio::test]
-async fn moving_the_log_to_another_folder_is_refused_if_the_log_could_be_lost() {
+async fn moving_the_log_to_another_directory_is_refused_if_the_log_could_be_lost() {
     let disk = Disk::with_member().await;
     disk.run("inside", None, 1).await;
     disk.rename("inside/raft", "inside/raft.moved");
@@ -301,7 +301,7 @@ async fn moving_the_log_to_another_folder_is_refused_if_the_log_could_be_lost() 
     disk.run("data", None, 2).await;
 }
 
-/// Writes what a start leaves after the first `steps` steps of setting up the folder `log`.
+/// Writes what a start leaves after the first `steps` steps of setting up the directory `log`.
 fn set_up(disk: &Disk, steps: usize, from: Option<&str>) {
     let rest =
         format!("token {:032x}\nstarts 0\ndata \"data\"\nlog {}\n", 7, disk.at("log").display());
@@ -325,7 +325,7 @@ fn set_up(disk: &Disk, steps: usize, from: Option<&str>) {
 }
 
 #[tokio::test]
-async fn an_interrupted_setup_of_a_log_folder_is_completed_by_the_next_start() {
+async fn an_interrupted_setup_of_a_log_directory_is_completed_by_the_next_start() {
     let interrupted = async |steps| {
         let disk = Disk::new();
         set_up(&disk, steps, None);
@@ -336,20 +336,20 @@ async fn an_interrupted_setup_of_a_log_folder_is_completed_by_the_next_start() {
 }
 
 #[tokio::test]
-async fn an_interrupted_move_of_the_log_to_a_log_folder_is_completed_by_the_next_start() {
+async fn an_interrupted_move_of_the_log_to_a_log_directory_is_completed_by_the_next_start() {
     let interrupted = async |steps| {
         let disk = Disk::new();
         disk.run("data", None, 1).await;
         disk.rename("data/raft", "data/raft.move");
         set_up(&disk, steps, Some("data/raft.move"));
         disk.run("data", Some("log"), 2).await;
-        assert_eq!(disk.names("data"), DATA_FOLDER, "after {steps} steps");
+        assert_eq!(disk.names("data"), DATA_DIRECTORY, "after {steps} steps");
     };
     join_all((1..=9).map(interrupted)).await;
 }
 
 #[tokio::test]
-async fn an_interrupted_move_of_the_log_to_the_data_folder_is_completed_by_the_next_start() {
+async fn an_interrupted_move_of_the_log_to_the_data_directory_is_completed_by_the_next_start() {
     let interrupted = async |steps| {
         let disk = Disk::with_member().await;
         disk.rename("data/raft", "data/raft.move");
@@ -364,7 +364,7 @@ async fn an_interrupted_move_of_the_log_to_the_data_folder_is_completed_by_the_n
             }
         }
         disk.run("data", None, 2).await;
-        assert_eq!(disk.names("data"), DATA_FOLDER, "after {steps} steps");
+        assert_eq!(disk.names("data"), DATA_DIRECTORY, "after {steps} steps");
         assert_eq!(disk.names("log"), [".gitignore", "LOCK"], "after {steps} steps");
     };
     join_all((0..=5).map(interrupted)).await;

@@ -1,7 +1,7 @@
 //! The documented recovery of a group that has lost its majority permanently: `docs/backup.md`.
 
 use crate::bad_input::builder;
-use crate::folder_backup::recover;
+use crate::directory_backup::recover;
 use crate::kit::PATIENCE;
 use crate::kit::process::Group;
 use futures::{TryStreamExt, future::join_all};
@@ -30,8 +30,8 @@ async fn a_new_group_restored_from_the_last_survivor_lacks_only_the_latest_write
     // The operator stops the service on the last host.
     group.kill(survivor);
 
-    // Back up the folder of the last member.
-    let backup = group.folder.path().join("backup");
+    // Back up the directory of the last member.
+    let backup = group.dir.path().join("backup");
     let addresses = group.addresses.clone();
     let mut file = tokio::fs::File::create(&backup).await.unwrap();
     let info = Backup::from_folder(group.data(survivor), None, &mut file).await.unwrap();
@@ -46,7 +46,7 @@ async fn a_new_group_restored_from_the_last_survivor_lacks_only_the_latest_write
     node.shutdown().await.unwrap();
 
     // Restore the backup on each host, and found the new group.
-    let data = |member: usize| group.folder.path().join(format!("new-{member}"));
+    let data = |member: usize| group.dir.path().join(format!("new-{member}"));
     for member in 0..3 {
         assert_eq!(Backup::restore(&backup, data(member)).await.unwrap().backup, info);
     }
@@ -66,10 +66,10 @@ async fn a_new_group_restored_from_the_last_survivor_lacks_only_the_latest_write
     }
 }
 
-/// A write is acknowledged when a majority has it in its log. So two of three recovered folders have it, although a
+/// A write is acknowledged when a majority has it in its log. So two of three recovered directories have it, although a
 /// follower learns only later that a write is committed.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_acknowledged_write_is_recovered_from_a_majority_of_the_folders() {
+async fn every_acknowledged_write_is_recovered_from_a_majority_of_the_directories() {
     let mut group = Group::new(3);
     group.order = "write 4";
     group.start();
@@ -78,7 +78,7 @@ async fn every_acknowledged_write_is_recovered_from_a_majority_of_the_folders() 
     let mut found = Vec::new();
     for member in 0..3 {
         let node =
-            recover(&group.data(member), &group.folder.path().join(format!("new-{member}"))).await;
+            recover(&group.data(member), &group.dir.path().join(format!("new-{member}"))).await;
         found.push(written(&node.client()).await);
         node.shutdown().await.unwrap();
     }

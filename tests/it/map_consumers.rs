@@ -129,8 +129,8 @@ async fn write(client: &Client, map: &Map<u32>, dice: &mut Dice) {
     }
 }
 
-async fn start(folder: &Path) -> (Node, Client, Map<u32>) {
-    let node = builder(folder).solo().await.unwrap();
+async fn start(dir: &Path) -> (Node, Client, Map<u32>) {
+    let node = builder(dir).solo().await.unwrap();
     let client = node.client().namespace("shop/");
     let map = client.map("m/");
     (node, client, map)
@@ -140,8 +140,8 @@ async fn start(folder: &Path) -> (Node, Client, Map<u32>) {
 async fn a_consumer_that_resumes_anywhere_and_each_index_end_with_the_entries_of_the_store() {
     let mut dice = Dice::new("map consumers");
     let root = tempfile::tempdir().unwrap();
-    let (mut folder, backup) = (root.path().join("first"), root.path().join("backup"));
-    let (mut node, mut client, mut map) = start(&folder).await;
+    let (mut dir, backup) = (root.path().join("first"), root.path().join("backup"));
+    let (mut node, mut client, mut map) = start(&dir).await;
     // With more than a thousand entries, a fresh start has two parts.
     for hundred in 0..14 {
         let put = |number: u32| Op::put(format!("m/bulk{number:04}"), (number % 16).to_string());
@@ -163,10 +163,10 @@ async fn a_consumer_that_resumes_anywhere_and_each_index_end_with_the_entries_of
             _ => {
                 node.shutdown().await.unwrap();
                 if dice.roll(2) == 0 {
-                    folder = root.path().join(step.to_string());
-                    Backup::restore(&backup, &folder).await.unwrap();
+                    dir = root.path().join(step.to_string());
+                    Backup::restore(&backup, &dir).await.unwrap();
                 }
-                (node, client, map) = start(&folder).await;
+                (node, client, map) = start(&dir).await;
                 (consumer.watch, view) = (None, View::open(&map).await);
             }
         }

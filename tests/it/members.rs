@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The folder and address of a node that joins later.
+/// The directory and address of a node that joins later.
 struct Newcomer {
-    folder: TempDir,
+    dir: TempDir,
     address: String,
 }
 
@@ -21,11 +21,11 @@ impl Newcomer {
     }
 
     fn at(address: String) -> Self {
-        Self { folder: tempfile::tempdir().unwrap(), address }
+        Self { dir: tempfile::tempdir().unwrap(), address }
     }
 
     fn data(&self) -> PathBuf {
-        self.folder.path().join("node")
+        self.dir.path().join("node")
     }
 
     fn builder(&self) -> NodeBuilder {
@@ -147,11 +147,11 @@ async fn a_member_that_lost_its_data_can_be_replaced_while_clients_keep_writing(
     let load = Load::start(others.iter().map(|member| trio.client(*member)));
     load.wait_for_writes(20).await;
     trio.stop(lost).await;
-    // Keep the old folder, to start it again at the end.
+    // Keep the old directory, to start it again at the end.
     let attic = tempfile::tempdir().unwrap();
     std::fs::rename(trio.data(lost), attic.path().join("node")).unwrap();
 
-    // With an empty folder it cannot return under its old id.
+    // With an empty directory it cannot return under its old id.
     let refused = trio.try_start(lost).await.unwrap_err();
     assert_eq!(*refused.reason(), Reason::IncarnationRefused { node: id });
     trio.wipe(lost);
@@ -177,7 +177,7 @@ async fn a_member_that_lost_its_data_can_be_replaced_while_clients_keep_writing(
     node.shutdown().await.unwrap();
     trio.start_all_but(lost).await;
 
-    // The old folder is started again. Its node fails and reports that it was removed.
+    // The old directory is started again. Its node fails and reports that it was removed.
     let old = Node::builder(attic.path().join("node")).listen(&trio.addresses[lost]);
     let old = old.heartbeat(HEARTBEAT).form(trio.addresses.clone()).await.unwrap();
     assert_eq!(fails(&old).await, Reason::MemberRemoved { node: id });
@@ -187,7 +187,7 @@ async fn a_member_that_lost_its_data_can_be_replaced_while_clients_keep_writing(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joining_twice_with_the_same_data_folder_adds_only_one_member() {
+async fn joining_twice_with_the_same_data_directory_adds_only_one_member() {
     let trio = Nodes::start(3).await;
     let newcomer = Newcomer::new();
     // The first join is cancelled before its reply, in most cases.
@@ -225,7 +225,7 @@ async fn joining_twice_with_the_same_data_folder_adds_only_one_member() {
     assert_eq!(*error.reason(), Reason::MemberRemoved { node: id });
     node.shutdown().await.unwrap();
 
-    // An empty folder at the same address becomes a new member.
+    // An empty directory at the same address becomes a new member.
     std::fs::remove_dir_all(newcomer.data()).unwrap();
     let node = newcomer.join(&trio.addresses).await;
     assert!(node.id() > id, "a node id was used again");
@@ -356,7 +356,7 @@ async fn joins_with_wrong_settings_or_addresses_are_refused() {
     assert_eq!(*refused.reason(), Reason::TimingDiffers);
     changed.shutdown().await.unwrap();
 
-    // The folder of a founder can be started with `join` too, and stays the same member.
+    // The directory of a founder can be started with `join` too, and stays the same member.
     let mut trio = trio;
     let id = trio.node(1).id();
     trio.stop(1).await;
@@ -388,20 +388,20 @@ async fn a_node_that_joins_after_the_log_was_purged_gets_a_snapshot() {
 /// The log of a restored group does not contain the restored state, so a new member needs a snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_joins_a_restored_group_gets_a_snapshot() {
-    let folder = tempfile::tempdir().unwrap();
-    let source = Node::builder(folder.path().join("source")).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let source = Node::builder(dir.path().join("source")).solo().await.unwrap();
     for number in 0..20 {
         source.client().put(format!("k{number}"), "v").await.unwrap();
     }
     let mut backup = Vec::new();
     source.backup(&mut backup).await.unwrap();
     source.shutdown().await.unwrap();
-    let path = folder.path().join("backup");
+    let path = dir.path().join("backup");
     std::fs::write(&path, backup).unwrap();
 
     let addresses = addresses(3);
     let start = async |founder: usize| {
-        let data = folder.path().join(format!("founder-{founder}"));
+        let data = dir.path().join(format!("founder-{founder}"));
         Backup::restore(&path, &data).await.unwrap();
         let builder = Node::builder(data).listen(&addresses[founder]).heartbeat(HEARTBEAT);
         builder.form(addresses.clone()).await.unwrap()
@@ -415,7 +415,7 @@ async fn a_node_that_joins_a_restored_group_gets_a_snapshot() {
     are_equal(&[&first, &second, &third, &node]).await;
     second.client().promote_member(node.id()).await.unwrap();
 
-    // A folder with a restored backup cannot join a group.
+    // A directory with a restored backup cannot join a group.
     let restored = Newcomer::new();
     Backup::restore(&path, restored.data()).await.unwrap();
     let refused = restored.builder().join(&addresses).await.unwrap_err();

@@ -7,13 +7,13 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
-fn builder(folder: &Path, index: usize, address: &str) -> NodeBuilder {
-    Node::builder(folder.join(index.to_string())).listen(address).heartbeat(HEARTBEAT)
+fn builder(dir: &Path, index: usize, address: &str) -> NodeBuilder {
+    Node::builder(dir.join(index.to_string())).listen(address).heartbeat(HEARTBEAT)
 }
 
-async fn form(folder: &Path, list: &[String]) -> Vec<Node> {
+async fn form(dir: &Path, list: &[String]) -> Vec<Node> {
     let start =
-        |(index, address): (usize, &String)| builder(folder, index, address).form(list.to_vec());
+        |(index, address): (usize, &String)| builder(dir, index, address).form(list.to_vec());
     let nodes = try_join_all(list.iter().enumerate().map(start)).await.unwrap();
     try_join_all(nodes.iter().map(Node::ready)).await.unwrap();
     nodes
@@ -30,12 +30,12 @@ async fn wait_for_address(node: &Node, address: &str) {
 
 #[tokio::test]
 async fn all_members_restart_at_new_and_at_exchanged_addresses() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (first, new) = (addresses(3), addresses(3));
     let exchanged = vec![new[1].clone(), new[2].clone(), new[0].clone()];
     let mut before = None;
     for (round, list) in [first, new, exchanged].iter().enumerate() {
-        let nodes = form(folder.path(), list).await;
+        let nodes = form(dir.path(), list).await;
         nodes[round].client().put(format!("{round}"), "").await.unwrap();
         for (node, address) in nodes.iter().zip(list) {
             assert_eq!(node.client().range(..).await.unwrap().count, round as u64 + 1);
@@ -49,16 +49,16 @@ async fn all_members_restart_at_new_and_at_exchanged_addresses() {
 }
 
 #[tokio::test]
-async fn a_copy_of_a_running_members_folder_is_refused() {
-    let (folder, mut list) = (tempfile::tempdir().unwrap(), addresses(3));
-    let mut nodes = form(folder.path(), &list).await;
+async fn a_copy_of_a_running_members_directory_is_refused() {
+    let (dir, mut list) = (tempfile::tempdir().unwrap(), addresses(3));
+    let mut nodes = form(dir.path(), &list).await;
     let original = nodes.pop().unwrap();
     wait_for_address(&original, &list[2]).await;
     original.shutdown().await.unwrap();
-    damage::copy(&folder.path().join("2"), &folder.path().join("3"));
-    let original = builder(folder.path(), 2, &list[2]).form(list.clone()).await.unwrap();
+    damage::copy(&dir.path().join("2"), &dir.path().join("3"));
+    let original = builder(dir.path(), 2, &list[2]).form(list.clone()).await.unwrap();
     list[2] = free_address();
-    let error = builder(folder.path(), 3, &list[2]).form(list.clone()).await.unwrap_err();
+    let error = builder(dir.path(), 3, &list[2]).form(list.clone()).await.unwrap_err();
     assert!(matches!(error.reason(), Reason::BadMembers { .. }), "{error}");
     assert!(error.to_string().contains("is a copy"), "{error}");
     original.client().put("still", "a member").await.unwrap();
@@ -66,16 +66,16 @@ async fn a_copy_of_a_running_members_folder_is_refused() {
 
 #[tokio::test]
 async fn a_solo_group_grows_and_its_first_member_still_starts_with_solo() {
-    let (folder, list) = (tempfile::tempdir().unwrap(), addresses(2));
-    let alone = Node::builder(folder.path().join("0")).heartbeat(HEARTBEAT);
+    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(2));
+    let alone = Node::builder(dir.path().join("0")).heartbeat(HEARTBEAT);
     let first = alone.clone().solo().await.unwrap();
     first.client().put("old", "value").await.unwrap();
     first.shutdown().await.unwrap();
 
-    let error = builder(folder.path(), 0, &list[0]).form(list.clone()).await.unwrap_err();
+    let error = builder(dir.path(), 0, &list[0]).form(list.clone()).await.unwrap_err();
     assert!(error.to_string().contains("add members with join()"), "{error}");
-    let first = builder(folder.path(), 0, &list[0]).solo().await.unwrap();
-    let second = builder(folder.path(), 1, &list[1]).join([&list[0]]).await.unwrap();
+    let first = builder(dir.path(), 0, &list[0]).solo().await.unwrap();
+    let second = builder(dir.path(), 1, &list[1]).join([&list[0]]).await.unwrap();
     second.ready().await.unwrap();
     second.client().promote_member(second.id()).await.unwrap();
     assert!(second.client().get("old").await.unwrap().is_some());
@@ -83,7 +83,7 @@ async fn a_solo_group_grows_and_its_first_member_still_starts_with_solo() {
 
     let error = alone.solo().await.unwrap_err();
     assert!(error.to_string().contains("listen()"), "{error}");
-    let first = builder(folder.path(), 0, &list[0]).solo().await.unwrap();
+    let first = builder(dir.path(), 0, &list[0]).solo().await.unwrap();
     first.client().put("new", "value").await.unwrap();
 }
 
@@ -91,8 +91,8 @@ async fn a_solo_group_grows_and_its_first_member_still_starts_with_solo() {
 async fn a_group_that_begins_at_the_clock_exceeds_the_revisions_of_a_lost_one() {
     let (list, mut last) = (addresses(3), 1 << 50);
     for _ in 0..2 {
-        let folder = tempfile::tempdir().unwrap();
-        let start = |index: usize| builder(folder.path(), index, &list[index]);
+        let dir = tempfile::tempdir().unwrap();
+        let start = |index: usize| builder(dir.path(), index, &list[index]);
         let nodes =
             try_join_all((0..2).map(|index| start(index).form(list[..2].to_vec()))).await.unwrap();
         let revision = nodes[0].client().put("key", "value").await.unwrap().get();
@@ -107,8 +107,8 @@ async fn a_group_that_begins_at_the_clock_exceeds_the_revisions_of_a_lost_one() 
 /// The addresses of former members may drop all packets. Tried in turn, three of them would use up the timeout.
 #[tokio::test]
 async fn a_client_whose_member_is_gone_finds_another_one_among_many_silent_endpoints() {
-    let (folder, list) = (tempfile::tempdir().unwrap(), addresses(3));
-    let mut nodes = form(folder.path(), &list).await;
+    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(3));
+    let mut nodes = form(dir.path(), &list).await;
     let silent: Vec<_> = (0..40).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     let endpoints = silent.iter().map(|it| it.local_addr().unwrap().to_string());
     let client = Client::connect(endpoints.chain([list[2].clone()])).await.unwrap();

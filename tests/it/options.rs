@@ -122,8 +122,8 @@ fn the_options_for_certificates_make_the_same_settings_as_the_methods_of_tls() {
 
 #[tokio::test]
 async fn a_setter_overrides_the_options_and_its_error_names_no_variable() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().to_str().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().to_str().unwrap();
     let options = read(&[("DATA_DIR", data), ("KEEP_HISTORY", "1h"), ("JOIN", "127.0.0.1:1")]);
     let builder = options.unwrap().builder().unwrap();
     bad_option(builder.clone().keep_revisions(0).solo().await, &["`keep_revisions` is \"0\""]);
@@ -340,8 +340,8 @@ async fn a_wrong_or_missing_option_of_a_replica_is_named_in_the_error() {
     {
         bad_option(read(&[(name, value)]), &[&format!("QUORATE_{name} is {value:?}")]);
     }
-    let folder = tempfile::tempdir().unwrap();
-    let mut set = vec![("DATA_DIR", folder.path().to_str().unwrap())];
+    let dir = tempfile::tempdir().unwrap();
+    let mut set = vec![("DATA_DIR", dir.path().to_str().unwrap())];
     let needed = [
         ("PEERS", "127.0.0.1:1"),
         ("EXPECT", "3"),
@@ -358,9 +358,9 @@ async fn a_wrong_or_missing_option_of_a_replica_is_named_in_the_error() {
 }
 
 #[tokio::test]
-async fn a_missing_required_option_is_named_in_the_error_and_no_data_folder_is_created() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+async fn a_missing_required_option_is_named_in_the_error_and_no_data_directory_is_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     bad_option(one("SOLO", "true").start().await, &["QUORATE_DATA_DIR is not set"]);
     bad_option(NodeOptions::default().start().await, &["`data_dir` is not set"]);
     type Variables<'a> = &'a [(&'a str, &'a str)];
@@ -384,10 +384,10 @@ async fn a_missing_required_option_is_named_in_the_error_and_no_data_folder_is_c
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_configured_by_environment_variables_form_and_join_a_tls_group() {
-    let (folder, addresses) = (tempfile::tempdir().unwrap(), addresses(2));
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), addresses(2));
     let file = |name: &str| format!("{}/tests/outside/tls/{name}", env!("CARGO_MANIFEST_DIR"));
     let member = |number: usize, start: &str| {
-        let data = folder.path().join(number.to_string());
+        let data = dir.path().join(number.to_string());
         let options = read(&[
             ("DATA_DIR", data.to_str().unwrap()),
             ("LISTEN", &addresses[number]),
@@ -496,11 +496,11 @@ async fn an_even_number_of_founders_is_warned_about_at_the_first_start() {
     if !is_alone("options::an_even_number_of_founders_is_warned_about_at_the_first_start") {
         return;
     }
-    let (warnings, folder) = (Warnings::install(), tempfile::tempdir().unwrap());
+    let (warnings, dir) = (Warnings::install(), tempfile::tempdir().unwrap());
     let (two, three) = (addresses(2), addresses(3));
     for (founders, expected) in [(&two, 2), (&two, 0), (&three, 0)] {
         let form = |address: &String| {
-            let builder = Node::builder(folder.path().join(address)).heartbeat(HEARTBEAT);
+            let builder = Node::builder(dir.path().join(address)).heartbeat(HEARTBEAT);
             builder.listen(address).form(founders.clone())
         };
         let nodes: Vec<Node> =

@@ -19,27 +19,27 @@ fn mode(path: &Path) -> u32 {
     path.metadata().unwrap().mode() & 0o777
 }
 
-fn open_paths(folder: &Path) -> Vec<PathBuf> {
+fn open_paths(dir: &Path) -> Vec<PathBuf> {
     let is_open = |path: &PathBuf| mode(path) != if path.is_dir() { 0o700 } else { 0o600 };
-    tree(folder).into_iter().filter(is_open).collect()
+    tree(dir).into_iter().filter(is_open).collect()
 }
 
 /// Gives the tree the modes that version 0.1.5 has left.
-fn loosen(folder: &Path) {
-    for path in tree(folder) {
+fn loosen(dir: &Path) {
+    for path in tree(dir) {
         let mode = if path.is_dir() { 0o755 } else { 0o644 };
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     }
 }
 
-async fn run_once(folder: &Path) {
-    Node::builder(folder).solo().await.unwrap().shutdown().await.unwrap();
+async fn run_once(dir: &Path) {
+    Node::builder(dir).solo().await.unwrap().shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn new_folders_and_files_are_private_although_the_umask_allows_everything() {
+async fn new_directories_and_files_are_private_although_the_umask_allows_everything() {
     let name =
-        "private_files::new_folders_and_files_are_private_although_the_umask_allows_everything";
+        "private_files::new_directories_and_files_are_private_although_the_umask_allows_everything";
     if !is_alone_by("sh", &["-c", r#"umask 0 && exec "$@""#, "sh"], name) {
         return;
     }
@@ -56,7 +56,7 @@ async fn new_folders_and_files_are_private_although_the_umask_allows_everything(
 }
 
 #[tokio::test]
-async fn a_start_tightens_its_older_files_and_the_folder_only_if_that_has_no_others() {
+async fn a_start_tightens_its_older_files_and_the_directory_only_if_that_has_no_others() {
     let root = tempfile::tempdir().unwrap();
     let data = root.path().join("data");
     run_once(&data).await;

@@ -15,8 +15,8 @@ const TTL: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_request_works_through_local_and_remote_clients() -> Result<()> {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     let address = node.local_address().unwrap();
     let known = Client::builder().endpoints([address.to_string()]).group(node.status().group);
     let clients = [

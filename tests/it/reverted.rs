@@ -1,4 +1,4 @@
-//! A follower's folder is put back to an older state, while its leader keeps running.
+//! A follower's directory is put back to an older state, while its leader keeps running.
 
 use crate::kit::damage::copy;
 use crate::kit::group::Nodes;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const STEADY: Duration = HEARTBEAT.saturating_mul(4);
 
-/// Leaves `followers` stopped, with folders that lack entries which they have acknowledged.
+/// Leaves `followers` stopped, with directories that lack entries which they have acknowledged.
 async fn revert(group: &mut Nodes, followers: &[usize]) {
     let attic = tempfile::tempdir().unwrap();
     for follower in followers {

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 const TASK: &str = "QUORATE_TEST_RUNTIMES";
 const ADDRESS: &str = "QUORATE_TEST_ADDRESS";
 
-fn solo(runtime: &Runtime, folder: &tempfile::TempDir) -> (Node, String) {
-    let builder = Node::builder(folder.path()).listen("127.0.0.1:0").heartbeat(HEARTBEAT);
+fn solo(runtime: &Runtime, dir: &tempfile::TempDir) -> (Node, String) {
+    let builder = Node::builder(dir.path()).listen("127.0.0.1:0").heartbeat(HEARTBEAT);
     let node = runtime.block_on(builder.solo()).unwrap();
     let address = node.local_address().unwrap().to_string();
     (node, address)
@@ -27,8 +27,8 @@ fn full() -> Runtime {
 
 #[test]
 fn a_call_fails_if_the_runtime_of_the_client_has_ended() {
-    let (folder, outer) = (tempfile::tempdir().unwrap(), full());
-    let (node, address) = solo(&outer, &folder);
+    let (dir, outer) = (tempfile::tempdir().unwrap(), full());
+    let (node, address) = solo(&outer, &dir);
     let build = || Builder::new_current_thread().enable_all().build().unwrap();
     let (first, second) = (build(), build());
     let client = first.block_on(Client::connect([address])).unwrap();
@@ -63,10 +63,10 @@ fn connect_fails_outside_a_tokio_runtime_or_on_one_without_timers_or_io() {
 /// A node has its own runtime, so everything works on an application runtime without timers.
 #[test]
 fn a_node_works_on_a_runtime_without_timers() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let bare = Builder::new_current_thread().build().unwrap();
     bare.block_on(async {
-        let node = Node::builder(folder.path()).heartbeat(HEARTBEAT).solo().await.unwrap();
+        let node = Node::builder(dir.path()).heartbeat(HEARTBEAT).solo().await.unwrap();
         node.ready().await.unwrap();
         let client = node.client();
         let session = client.session(Duration::from_secs(5)).await.unwrap();
@@ -111,8 +111,8 @@ fn calls_in_a_forked_child_fail_and_do_not_affect_the_parent() {
 }
 
 fn forks() {
-    let (folder, runtime) = (tempfile::tempdir().unwrap(), full());
-    let (node, address) = solo(&runtime, &folder);
+    let (dir, runtime) = (tempfile::tempdir().unwrap(), full());
+    let (node, address) = solo(&runtime, &dir);
     let ttl = Duration::from_secs(5);
     let (local, remote) = (node.client(), runtime.block_on(Client::connect([&address])).unwrap());
     let hold = async |client: &Client, name: &str| {
@@ -199,8 +199,8 @@ fn serves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_registers_again_after_a_pause_longer_than_its_lease() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").heartbeat(HEARTBEAT).solo();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").heartbeat(HEARTBEAT).solo();
     let node = node.await.unwrap();
     let mut found = node.client().discover::<String>("billing").await.unwrap();
     let address = node.local_address().unwrap().to_string();

@@ -32,7 +32,7 @@ impl Service {
         StoredGroup::new(self.anchor.clone(), "shop").permit(PERMIT).key(key).unwrap()
     }
 
-    /// A replica with a new address and an empty folder.
+    /// A replica with a new address and an empty directory.
     fn builder(&self) -> NodeBuilder {
         let address = free_address();
         let builder = Node::builder(self.root.path().join(&address)).listen(address);

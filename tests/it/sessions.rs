@@ -24,12 +24,12 @@ async fn assert_alive(session: &Session) {
 /// Members and clients reach each other only through proxies, which accept connections also for a member that is down.
 #[tokio::test]
 async fn sessions_survive_a_rolling_restart_behind_proxies_that_close_idle_connections() {
-    let (folder, ports) = (tempfile::tempdir().unwrap(), addresses(3));
+    let (dir, ports) = (tempfile::tempdir().unwrap(), addresses(3));
     let proxies = join_all(ports.iter().map(|port| Proxy::to(port))).await;
     proxies.iter().for_each(|proxy| proxy.set(Line::ClosesIdle(CALM * 5)));
     let advertised: Vec<_> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
     let start = async |member: usize| {
-        let builder = Node::builder(folder.path().join(member.to_string())).heartbeat(CALM);
+        let builder = Node::builder(dir.path().join(member.to_string())).heartbeat(CALM);
         let builder = builder.listen(&ports[member]).advertise(&advertised[member]);
         let node = builder.form(&advertised).await.unwrap();
         node.ready().await.unwrap();

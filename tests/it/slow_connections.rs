@@ -18,24 +18,24 @@ struct ProxiedGroup {
     nodes: Vec<Node>,
     listening: Vec<String>,
     proxies: Vec<Proxy>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl ProxiedGroup {
     async fn start(line: Line) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let listening = addresses(3);
         let proxies = join_all(listening.iter().map(|address| Proxy::to(address))).await;
         proxies.iter().for_each(|proxy| proxy.set(line));
         let advertised: Vec<String> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
         let start = |index: usize| {
-            let builder = Node::builder(folder.path().join(index.to_string())).patience(PATIENCE);
+            let builder = Node::builder(dir.path().join(index.to_string())).patience(PATIENCE);
             builder.listen(&listening[index]).advertise(&advertised[index]).form(advertised.clone())
         };
         let nodes = try_join_all((0..3).map(start)).await.unwrap();
         let ready = try_join_all(nodes.iter().map(Node::ready));
         timeout(PATIENCE, ready).await.expect("no leader is elected").unwrap();
-        Self { nodes, listening, proxies, folder }
+        Self { nodes, listening, proxies, dir }
     }
 
     async fn follower(&self) -> usize {
@@ -53,7 +53,7 @@ async fn members_elect_a_leader_hand_over_and_add_a_node_over_slow_connections()
     let address = addresses(1).remove(0);
     let proxy = Proxy::to(&address).await;
     proxy.set(Line::SlowToOpen(OPENING));
-    let builder = Node::builder(group.folder.path().join("new")).patience(PATIENCE);
+    let builder = Node::builder(group.dir.path().join("new")).patience(PATIENCE);
     let seeds = [group.proxies[0].address.clone()];
     let joined = builder.listen(&address).advertise(&proxy.address).join(seeds).await.unwrap();
     eventually("a write", async || joined.client().put("key", "value").await.is_ok()).await;

@@ -30,17 +30,17 @@ async fn assert_alive(session: &Session, asked: &Client) {
 struct Proxied {
     nodes: Vec<Node>,
     proxies: Vec<Option<Proxy>>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Proxied {
     async fn start() -> Self {
-        let (folder, ports) = (tempfile::tempdir().unwrap(), addresses(3));
+        let (dir, ports) = (tempfile::tempdir().unwrap(), addresses(3));
         let advertised = addresses(3);
         let proxies = advertised.iter().zip(&ports).map(|(address, port)| Proxy::at(address, port));
         let proxies = join_all(proxies).await;
         let start = async |member: usize| {
-            let builder = Node::builder(folder.path().join(member.to_string())).heartbeat(CALM);
+            let builder = Node::builder(dir.path().join(member.to_string())).heartbeat(CALM);
             let builder = builder.listen(&ports[member]).advertise(&advertised[member]);
             let node = builder.form(&advertised).await.unwrap();
             node.ready().await.unwrap();
@@ -48,7 +48,7 @@ impl Proxied {
         };
         let nodes = join_all((0..3).map(start)).await;
         nodes[0].client().admin().move_leader(nodes[0].id()).await.unwrap();
-        Self { nodes, proxies: proxies.into_iter().map(Some).collect(), _folder: folder }
+        Self { nodes, proxies: proxies.into_iter().map(Some).collect(), _dir: dir }
     }
 
     fn proxy(&self, member: usize) -> &Proxy {

@@ -14,11 +14,11 @@ async fn each_wait_is_logged_once_with_its_addresses_and_the_next_step() {
     if !is_alone("waiting::each_wait_is_logged_once_with_its_addresses_and_the_next_step") {
         return;
     }
-    let (warnings, folder) = (Warnings::install(), tempfile::tempdir().unwrap());
+    let (warnings, dir) = (Warnings::install(), tempfile::tempdir().unwrap());
     let all: [String; 7] = addresses(7).try_into().unwrap();
     let [founder, absent, joiner, damaged, source, left, lost] = all;
     let builder = |address: &String| {
-        Node::builder(folder.path().join(address)).heartbeat(HEARTBEAT).listen(address)
+        Node::builder(dir.path().join(address)).heartbeat(HEARTBEAT).listen(address)
     };
     let pairs = [[damaged.clone(), source.clone()], [left.clone(), lost.clone()]];
     for pair in &pairs {
@@ -26,10 +26,10 @@ async fn each_wait_is_logged_once_with_its_addresses_and_the_next_step() {
         try_join_all(nodes.iter().map(Node::ready)).await.unwrap();
         try_join_all(nodes.into_iter().map(Node::shutdown)).await.unwrap();
     }
-    std::fs::write(folder.path().join(&damaged).join("UNTRUSTED"), "").unwrap();
+    std::fs::write(dir.path().join(&damaged).join("UNTRUSTED"), "").unwrap();
     warnings.take();
 
-    let _ready = Node::builder(folder.path().join("ready")).solo().await.unwrap();
+    let _ready = Node::builder(dir.path().join("ready")).solo().await.unwrap();
     // With this heartbeat the member reports a missing leader only after 100 s.
     let slow = builder(&left).heartbeat(Duration::from_secs(10));
     let _without_majority = slow.form(pairs[1].clone()).await.unwrap();

@@ -11,10 +11,10 @@ use std::{fmt, io};
 use tokio::task::JoinSet;
 
 async fn solo() -> (tempfile::TempDir, Node, Session) {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).solo().await.unwrap();
     let session = node.client().session(Duration::from_secs(60)).await.unwrap();
-    (folder, node, session)
+    (dir, node, session)
 }
 
 async fn job(name: &str) -> anyhow::Result<usize> {
@@ -32,8 +32,8 @@ async fn borrowing(election: &Election, name: &str) -> anyhow::Result<usize> {
 
 #[tokio::test]
 async fn run_as_leader_accepts_borrowing_moving_and_mutating_work() -> Result<(), Box<dyn Error>> {
-    let (folder, _node, session) = solo().await;
-    let (election, report) = (session.election("e"), folder.path().join("report"));
+    let (dir, _node, session) = solo().await;
+    let (election, report) = (session.election("e"), dir.path().join("report"));
 
     let with_mixed_errors = async |_| {
         tokio::fs::write(&report, "done").await?;
@@ -71,7 +71,7 @@ async fn run_as_leader_accepts_borrowing_moving_and_mutating_work() -> Result<()
 
 #[tokio::test]
 async fn run_as_leader_resigns_and_returns_the_error_when_its_work_fails() {
-    let (_folder, _node, session) = solo().await;
+    let (_dir, _node, session) = solo().await;
     let election = session.election("e");
     let error = election.run_as_leader("a", failing).await.unwrap_err();
     assert_eq!((error.kind(), error.is_retryable()), (ErrorKind::Work, false));
@@ -87,7 +87,7 @@ async fn run_as_leader_resigns_and_returns_the_error_when_its_work_fails() {
 /// The boxed error has a lifetime, which makes it harder for the compiler to prove that a task is `Send`.
 #[tokio::test]
 async fn work_without_an_error_type_annotation_compiles_and_runs_in_a_spawned_task() {
-    let (_folder, _node, session) = solo().await;
+    let (_dir, _node, session) = solo().await;
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
         let (election, name) = (session.election("e"), String::from("four"));
@@ -100,7 +100,7 @@ async fn work_without_an_error_type_annotation_compiles_and_runs_in_a_spawned_ta
 
 #[tokio::test]
 async fn try_run_and_try_update_accept_work_with_application_error_types() -> anyhow::Result<()> {
-    let (_folder, _node, session) = solo().await;
+    let (_dir, _node, session) = solo().await;
     let (lock, leadership) = (session.lock("l").await?, session.election("e").campaign("a").await?);
     let mut runs = 0;
     let counting = lock.try_run(async {
@@ -180,7 +180,7 @@ async fn each_call_gives_the_error_of_its_work_back_with_its_type_also_from_anyh
 
 #[tokio::test]
 async fn a_loss_says_whether_the_work_has_begun() {
-    let (_folder, _node, session) = solo().await;
+    let (_dir, _node, session) = solo().await;
     let lock = session.lock("l").await.unwrap();
     let permit = session.semaphore("s", 1).acquire().await.unwrap();
     let leadership = session.election("held").campaign("a").await.unwrap();

@@ -34,20 +34,20 @@ def kept_disks(names):
         return
     command = ["unshare", "--mount", "sh", "-ec", KEEPER, "keeper", *names]
     options = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
-    with tempfile.TemporaryDirectory(prefix="disks-") as folder:
-        with subprocess.Popen(command, cwd=folder, **options) as keeper:
+    with tempfile.TemporaryDirectory(prefix="disks-") as directory:
+        with subprocess.Popen(command, cwd=directory, **options) as keeper:
             if not keeper.stdout.readline():
                 raise RuntimeError("no disks: this needs root, loop devices and e2fsprogs")
             pipes = [keeper.stdin.fileno(), keeper.stdout.fileno()]
             enter = ["nsenter", f"--mount=/proc/{keeper.pid}/ns/mnt"]
-            yield enter, ["--disks", folder, *map(str, pipes)], pipes
+            yield enter, ["--disks", directory, *map(str, pipes)], pipes
 
 
 class Disks:
     """The scenario's connection to the keeper."""
 
-    def __init__(self, folder, orders, answers):
-        self.folder = folder
+    def __init__(self, directory, orders, answers):
+        self.directory = directory
         self.orders = open(int(orders), "w")
         self.answers = open(int(answers))
 

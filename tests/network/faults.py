@@ -113,7 +113,7 @@ def ending(name, about, order=None, is_pod=False):
         lab.start(victim)
 
 
-ending("kill", "SIGKILL, and a restart with the same folder after that time")
+ending("kill", "SIGKILL, and a restart with the same directory after that time")
 ending("pod", "SIGKILL, the interface goes 50 to 200 ms later, and a new process has a new address", is_pod=True)
 ending("pod-term", "the same with a clean shutdown", "shutdown", is_pod=True)
 ending("shutdown", "a member calls shutdown, and is started again after that time", "shutdown")

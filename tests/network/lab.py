@@ -15,7 +15,7 @@ class Process:
     """One run of the binary on a host, with its log."""
 
     def __init__(self, lab, name, host, *arguments):
-        path = f"{lab.folder}/logs/{name}.{len(lab.started)}"
+        path = f"{lab.directory}/logs/{name}.{len(lab.started)}"
         self.name, self.events, self.stops, self.ended = name, [], [], None
         self.leads, self.raft, self.level, self.read, self.session, self.rest = False, False, 0, 0, False, ""
         with open(path + ".log", "w") as out, open(path + ".err", "w") as err:
@@ -76,21 +76,21 @@ class Process:
 class Lab:
     """The hosts and processes of one scenario."""
 
-    def __init__(self, binary, folder, network, disks):
+    def __init__(self, binary, directory, network, disks):
         if network == "lbonly":
             os.environ["FAULTS_ONLY_ENDPOINTS"] = "1"
         is_late, network = network == "lblate", "lb" if network.startswith("lb") else network
-        self.binary, self.folder, self.network = binary, folder, network
+        self.binary, self.directory, self.network = binary, directory, network
         self.hosts, self.numbers, self.started, self.live, self.proxies = {}, iter(range(100, 250)), [], {}, {}
         self.wires = []
         self.disks = disks
         run("mount", "-t", "tmpfs", "none", "/run")  # `ip netns` keeps its names there
-        run("mount", "-t", "tmpfs", "none", folder)  # the disk is not under test
-        os.mkdir(f"{folder}/logs")
+        run("mount", "-t", "tmpfs", "none", directory)  # the disk is not under test
+        os.mkdir(f"{directory}/logs")
         for name, content in ("hosts", ""), ("nsswitch.conf", "hosts: files\n"):  # no name server is ever asked
-            with open(f"{folder}/{name}", "w") as file:
+            with open(f"{directory}/{name}", "w") as file:
                 file.write(content)
-            run("mount", "--bind", f"{folder}/{name}", f"/etc/{name}")
+            run("mount", "--bind", f"{directory}/{name}", f"/etc/{name}")
         run("ip", "-batch", "-", input="link add net type bridge\nlink set net up\n")
         for name in MEMBERS + CLIENTS + ["lb"] * (network == "lb"):
             self.add_host(name)
@@ -119,7 +119,7 @@ class Lab:
         n = self.hosts[name] = next(self.numbers)
         run("ip", "-batch", "-", input=f"netns add h{n}\nlink add v{n} type veth peer name eth0 netns h{n}\nlink set v{n} master net up\n")
         run(*self.on(name), "ip", "-batch", "-", input=f"address add {self.ip(name)}/24 dev eth0\nlink set eth0 up\nlink set lo up\n")
-        with open(f"{self.folder}/hosts", "r+") as file:  # The text never gets shorter.
+        with open(f"{self.directory}/hosts", "r+") as file:  # The text never gets shorter.
             file.write("".join(f"{self.ip(host)} {host}\n" for host in self.hosts))
         if self.network.startswith("loss"):
             self.nft(name, "loss", input=f"ip protocol tcp numgen random mod 100 < {int(self.network[4:])} drop")
@@ -138,7 +138,7 @@ class Lab:
     def delay(self, n, milliseconds):
         run("ip", "-batch", "-", input=f"""tuntap add a{n} mode tap\ntuntap add b{n} mode tap\nlink add d{n} type bridge
             link set d{n} up\nlink set v{n} master d{n}\nlink set a{n} master d{n} up\nlink set b{n} master net up\n""")
-        hub = f"{self.folder}/hub{n}"
+        hub = f"{self.directory}/hub{n}"
         subprocess.run(["vde_switch", "--daemon", "--hub", "--tap", f"a{n}", "--sock", hub], check=True, **QUIET)
         wire = ["wirefilter", "-v", f"{hub}:tap://b{n}", "-d", f"{milliseconds}+1"]
         self.wires.append(subprocess.Popen(wire, **{**QUIET, "stdin": subprocess.PIPE}))
@@ -168,7 +168,7 @@ class Lab:
     def start(self, name):
         addresses = [f"{member}:{PORT}" for member in MEMBERS]
         if name in MEMBERS:
-            data = f"{self.disks.folder}/{name}/data" if self.disks else f"{self.folder}/{name}"
+            data = f"{self.disks.directory}/{name}/data" if self.disks else f"{self.directory}/{name}"
             arguments = ["member", name, data, *addresses]
         else:
             arguments = ["client", name, *([f"lb:{PORT}"] if self.network == "lb" else addresses)]

@@ -24,7 +24,7 @@ VALUE = '{"step":7}'
 
 
 class Replica(ABC):
-    """A process or a container. It keeps its folder and its log when it starts again."""
+    """A process or a container. It keeps its directory and its log when it starts again."""
 
     name: str
 
@@ -156,13 +156,13 @@ class Service(ABC):
 
 
 class Process(Replica):
-    """A replica with new loopback ports and an empty folder."""
+    """A replica with new loopback ports and an empty directory."""
 
     def __init__(self, service: LocalService, name: str) -> None:
         self.service = service
         self.name = name
-        self.log = service.folder / f"{name}.log"
-        self.data = service.folder / name
+        self.log = service.directory / f"{name}.log"
+        self.data = service.directory / name
         self.address = f"127.0.0.1:{service.ports.pop()}"
         self.probe_port = service.ports.pop()
 
@@ -211,14 +211,14 @@ class LocalService(Service):
         self, workspace: Workspace, program: str, cli: str = "", kind: type[Process] = Process
     ) -> None:
         super().__init__()
-        self.folder = workspace.folder
+        self.directory = workspace.directory
         self.cleanups = workspace.cleanups
         self.program = os.path.abspath(program)
         self.cli = cli
         self.kind = kind
         self.ports = free_ports()
         self.secret = secrets.token_hex(32)
-        postgres = Postgres(self.folder / "postgres", self.ports.pop(), self.cleanups)
+        postgres = Postgres(self.directory / "postgres", self.ports.pop(), self.cleanups)
         self.environment = {
             "NO_COLOR": "1",
             "QUORATE_ANCHOR": postgres.address,
@@ -253,13 +253,13 @@ class LocalService(Service):
 
 
 class Workspace:
-    """A temporary folder, and what has to end with the run. A failure or KEEP=1 keeps the logs."""
+    """A temporary directory, and what must end with the run. A failure or KEEP=1 keeps the logs."""
 
     def __init__(self, name: str) -> None:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
-        self.folder = Path(tempfile.mkdtemp(prefix=f"quorate-{name}-"))
-        # PostgreSQL's user has to reach its own folder.
-        self.folder.chmod(0o711)
+        self.directory = Path(tempfile.mkdtemp(prefix=f"quorate-{name}-"))
+        # PostgreSQL's user has to reach its own directory.
+        self.directory.chmod(0o711)
         self.cleanups = ExitStack()
 
     def __enter__(self) -> Workspace:
@@ -268,11 +268,11 @@ class Workspace:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self.cleanups.close()
         if isinstance(error, Failure):
-            sys.exit(f"FAILED: {error}\nlogs: {self.folder}")
+            sys.exit(f"FAILED: {error}\nlogs: {self.directory}")
         if error or os.environ.get("KEEP"):
-            print(f"logs: {self.folder}")
+            print(f"logs: {self.directory}")
         else:
-            shutil.rmtree(self.folder)
+            shutil.rmtree(self.directory)
 
 
 @contextmanager

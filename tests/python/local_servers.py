@@ -42,22 +42,22 @@ def free_ports() -> list[int]:
 
 
 class Postgres:
-    """A running server in a new folder."""
+    """A running server in a new directory."""
 
-    def __init__(self, folder: Path, port: int, cleanups: ExitStack) -> None:
+    def __init__(self, directory: Path, port: int, cleanups: ExitStack) -> None:
         of_debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
         programs = os.environ.get("POSTGRES_BIN") or (of_debian and of_debian[-1].parent)
         if not programs:
-            raise Failure("install PostgreSQL, or set POSTGRES_BIN to the folder of its initdb")
+            raise Failure("install PostgreSQL, or set POSTGRES_BIN to the directory of its initdb")
         self.programs = Path(programs)
-        self.folder = folder
+        self.directory = directory
         self.port = port
         self.address = f"postgres://postgres@127.0.0.1:{port}/postgres"
         self.user = UNPRIVILEGED if os.geteuid() == 0 else None
         self.is_running = False
-        folder.mkdir()
+        directory.mkdir()
         if self.user:
-            os.chown(folder, self.user, -1)
+            os.chown(directory, self.user, -1)
         self.run("initdb", "--no-sync", "--auth=trust", "--username=postgres", "--locale=C")
         self.start()
         cleanups.callback(self.stop, "immediate")
@@ -65,7 +65,7 @@ class Postgres:
     def run(self, program: str, *arguments: str) -> None:
         command = [str(self.programs / program), "-D", "data", *arguments]
         quiet = subprocess.DEVNULL
-        subprocess.run(command, cwd=self.folder, user=self.user, check=True, stdout=quiet)
+        subprocess.run(command, cwd=self.directory, user=self.user, check=True, stdout=quiet)
 
     def start(self) -> None:
         self.run("pg_ctl", "-l", "log", "-o", f"-h 127.0.0.1 -k '' -p {self.port}", "start")

@@ -228,7 +228,7 @@ async fn a_surviving_follower_keeps_the_last_unsaved_write() {
 
 /// A crash loses the latest commit index. Only the record then shows that the write is committed.
 #[tokio::test]
-async fn the_folder_of_a_killed_replica_replaces_a_missing_saved_state() {
+async fn the_directory_of_a_killed_replica_replaces_a_missing_saved_state() {
     let anchor = MemoryAnchor::default();
     let group = start(3, &anchor).await.unwrap();
     group.run_for(SECOND * 5).await;

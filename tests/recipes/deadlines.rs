@@ -57,11 +57,11 @@ fn assert_about(left: Option<Duration>, seconds: u32) {
 
 #[tokio::test]
 async fn a_key_expires_in_time_although_the_service_is_stopped_and_started_in_order() {
-    for keeps_folder in [true, false] {
+    for keeps_directory in [true, false] {
         let mut service = Service::with_lease(MINUTE * 5).await;
         for expected in [Some(180), Some(60), None] {
             service.group.run_for(MINUTE * 2).await;
-            if keeps_folder {
+            if keeps_directory {
                 service.restart().await;
             } else {
                 service.group.shutdown(service.replica).await;
@@ -127,9 +127,9 @@ async fn a_lease_that_was_renewed_just_before_the_loss_of_all_replicas_has_its_f
 
 #[tokio::test]
 async fn a_tool_keeps_the_deadlines_of_the_present_backup_and_a_restore_starts_them_again() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [present, older, draft, later_draft, restored] =
-        ["present", "older", "draft", "later draft", "restored"].map(|it| folder.path().join(it));
+        ["present", "older", "draft", "later draft", "restored"].map(|it| dir.path().join(it));
     let service = Service::with_lease(MINUTE * 5).await;
     let stored = |name| StoredGroup::new(service.anchor.clone(), name).permit(SECOND);
     service.group.run_for(MINUTE * 2).await;

@@ -344,8 +344,8 @@ async fn a_view_follows_the_leader_through_an_isolation_and_a_new_session() {
 /// The thread of this runtime is blocked, so neither a timer nor a task can tell the view of the deadline.
 #[tokio::test]
 async fn a_view_does_not_lead_in_the_first_instant_after_a_pause() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = quorate::Node::builder(folder.path()).listen("127.0.0.1:0").solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = quorate::Node::builder(dir.path()).listen("127.0.0.1:0").solo().await.unwrap();
     let client = Client::connect([node.local_address().unwrap().to_string()]).await.unwrap();
     let election = client.session(TTL).await.unwrap().election("e");
     let (view, leadership) =

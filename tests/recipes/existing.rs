@@ -15,10 +15,10 @@ use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn solo(folder: &Path) -> NodeOptions {
+fn solo(dir: &Path) -> NodeOptions {
     let mut options = NodeOptions::default();
     options.solo = true;
-    options.data_dir = Some(folder.into());
+    options.data_dir = Some(dir.into());
     options
 }
 
@@ -30,9 +30,9 @@ async fn idle(_: usize, builder: AppBuilder) -> Result<()> {
 
 #[tokio::test]
 async fn locks_work_through_a_long_drain_and_end_with_the_shutdown() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let builder = App::from_options("test", solo(folder.path())).unwrap();
+        let builder = App::from_options("test", solo(dir.path())).unwrap();
         let app = builder.stop_within(SECOND / 100).start().await.unwrap();
         app.ready().await.unwrap();
         app.stop();
@@ -47,9 +47,9 @@ async fn locks_work_through_a_long_drain_and_end_with_the_shutdown() {
 
 #[tokio::test]
 async fn a_stop_before_the_connection_leaves_the_drain_its_locks_or_the_failure() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let address = free_address();
-    let node = quorate::Node::builder(folder.path()).listen(&address).solo().await.unwrap();
+    let node = quorate::Node::builder(dir.path()).listen(&address).solo().await.unwrap();
     node.ready().await.unwrap();
     let stopped_at_once = async |endpoint: &str| {
         let app = App::from_client(Client::builder().endpoints([endpoint])).start().await.unwrap();
@@ -104,8 +104,8 @@ async fn work_that_is_not_send_leads_through_a_kill_and_ends_before_a_hand_over(
 
 #[tokio::test]
 async fn an_anchor_a_secret_and_a_client_are_set_with_types() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut options = solo(folder.path()).with_anchor(MemoryAnchor::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = solo(dir.path()).with_anchor(MemoryAnchor::default());
     assert_refused(&App::from_options("test", options.clone()).unwrap_err(), "`anchor` is set");
     assert_refused(&App::from_options("test", Default::default()).unwrap_err(), "Set `solo`");
 
@@ -133,13 +133,13 @@ async fn an_anchor_a_secret_and_a_client_are_set_with_types() {
 
 #[tokio::test]
 async fn variables_override_the_times_of_the_program() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let with = |time_to_live| {
         App::from_vars(
             "test",
             [
                 ("QUORATE_SOLO", "true"),
-                ("QUORATE_DATA_DIR", folder.path().to_str().unwrap()),
+                ("QUORATE_DATA_DIR", dir.path().to_str().unwrap()),
                 ("QUORATE_TIME_TO_LIVE", time_to_live),
                 ("QUORATE_STOP_WITHIN", "10ms"),
             ],
@@ -227,8 +227,8 @@ async fn a_lock_that_times_out_costs_a_few_log_entries_and_leaves_no_key() {
 #[tokio::test]
 async fn an_early_return_a_repeated_name_and_a_wildcard_address_are_warned_of() {
     warnings("");
-    let folder = tempfile::tempdir().unwrap();
-    let builder = App::from_options("test", solo(folder.path())).unwrap().address("0.0.0.0:8093");
+    let dir = tempfile::tempdir().unwrap();
+    let builder = App::from_options("test", solo(dir.path())).unwrap().address("0.0.0.0:8093");
     let running = builder.run(async |app| {
         (0..3).for_each(|_| app.spawn_leader("slips", (), |(), _| pending::<Result<()>>()));
         Ok(())
@@ -242,8 +242,8 @@ async fn an_early_return_a_repeated_name_and_a_wildcard_address_are_warned_of() 
 /// The test starts itself again, because a handler of signals would stay in the process.
 #[tokio::test]
 async fn a_second_ctrl_c_ends_the_wait_of_a_shutdown() {
-    if let Some(folder) = std::env::var_os("INTERRUPTED_IN") {
-        let builder = App::from_options("test", solo(folder.as_ref())).unwrap();
+    if let Some(dir) = std::env::var_os("INTERRUPTED_IN") {
+        let builder = App::from_options("test", solo(dir.as_ref())).unwrap();
         let running = builder.stop_on_signals().stop_within(3600 * SECOND).run(async |app| {
             eprintln!("it serves");
             app.stopping().then(|()| sleep(SECOND)).await;
@@ -252,12 +252,10 @@ async fn a_second_ctrl_c_ends_the_wait_of_a_shutdown() {
         });
         return assert!(running.await.unwrap_err().to_string().contains("second Ctrl-C"));
     }
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command
-        .args(["a_second_ctrl_c", "--nocapture"])
-        .env("INTERRUPTED_IN", folder.path().join("data"));
-    let mut child = ChildProcess::with_log(&mut command, &folder.path().join("log"));
+    command.args(["a_second_ctrl_c", "--nocapture"]).env("INTERRUPTED_IN", dir.path().join("data"));
+    let mut child = ChildProcess::with_log(&mut command, &dir.path().join("log"));
     for line in ["it serves", "it drains"] {
         until(line, || child.log().contains(line)).await;
         child.signal(Signal::INT);

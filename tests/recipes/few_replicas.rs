@@ -102,7 +102,7 @@ async fn a_cut_off_replica_follows_the_saved_state_and_both_sides_report_the_fau
 
 #[tokio::test]
 async fn a_process_that_has_passed_its_probe_outlasts_its_patience() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let peers = quorate_test_kit::free_addresses(3);
     let variables = [
         ("QUORATE_PEERS", &*peers.join(",")),
@@ -110,7 +110,7 @@ async fn a_process_that_has_passed_its_probe_outlasts_its_patience() {
         ("QUORATE_LISTEN", &peers[0]),
         ("QUORATE_HEARTBEAT", "20ms"),
         ("QUORATE_PATIENCE", "5s"),
-        ("QUORATE_DATA_DIR", folder.path().to_str().unwrap()),
+        ("QUORATE_DATA_DIR", dir.path().to_str().unwrap()),
     ];
     let run = quorate::App::from_vars("shop", variables).unwrap().run(async |app| {
         while app.readiness().is_err() && !app.is_stopping() {

@@ -14,13 +14,13 @@ type Statuses = Arc<Mutex<[Option<Status>; 3]>>;
 async fn begin_founding() -> (Group, Statuses) {
     let group = with_clients(3).await;
     let statuses = Statuses::default();
-    let folder = Arc::new(tempfile::tempdir().unwrap());
+    let dir = Arc::new(tempfile::tempdir().unwrap());
     let addresses = ["127.0.0.2:7000", "127.0.0.3:7000", "127.0.0.4:7000"];
     for (place, address) in addresses.into_iter().enumerate() {
         let statuses = Arc::clone(&statuses);
-        let folder = Arc::clone(&folder);
+        let dir = Arc::clone(&dir);
         let founder = async move |_| {
-            let builder = Node::builder(folder.path().join(place.to_string())).map_size(1 << 26);
+            let builder = Node::builder(dir.path().join(place.to_string())).map_size(1 << 26);
             let node = builder.listen(address).form(addresses).await?;
             loop {
                 statuses.lock().unwrap()[place] = Some(node.status());

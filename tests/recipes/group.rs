@@ -56,7 +56,7 @@ async fn writes_survive_a_kill_of_the_leader() {
 async fn all_members_can_be_killed_and_restarted_one_by_one() {
     let group = Group::start(3).await.unwrap();
     put(&group, 0, "kept").await;
-    // A client that the test still holds must not keep the folder locked.
+    // A client that the test still holds must not keep the directory locked.
     let old = group.on(0, async |client| client).await;
     for index in 0..3 {
         group.kill(index).await;
@@ -260,8 +260,8 @@ async fn values_larger_than_the_window_of_a_connection_arrive() {
 async fn a_real_node_works_beside_a_group_and_a_task_reaches_a_real_socket_in_real_time() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let group = Group::builder(3).real_time().start().await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await.unwrap();
     let real = Client::connect([node.local_address().unwrap().to_string()]).await.unwrap();
     real.put("key", "real").await.unwrap();
 

@@ -66,8 +66,8 @@ async fn a_lost_answer_neither_adds_twice_nor_repeats_an_id() {
 
 #[tokio::test]
 async fn ids_do_not_repeat_across_names_blocks_and_a_restore() {
-    let (folder, mut all) = (tempfile::tempdir().unwrap(), BTreeSet::new());
-    let [old, new, file] = ["old", "new", "backup"].map(|it| folder.path().join(it));
+    let (dir, mut all) = (tempfile::tempdir().unwrap(), BTreeSet::new());
+    let [old, new, file] = ["old", "new", "backup"].map(|it| dir.path().join(it));
     let mut take_ids = async |node: Node| {
         let sources = [node.client().ids("a"), node.client().ids("b")];
         for _ in 0..100 {

@@ -150,8 +150,8 @@ async fn tasks_that_a_worker_cannot_decode_stay_for_one_that_can() {
 async fn a_push_does_not_overwrite_a_task_from_another_group() {
     let group = with_clients(0).await;
     let next = revision(&group).await.get() + 3;
-    for (folder, id) in [("task", next), ("dead", next + 1)] {
-        let key = format!("quorate/queue/mail/{folder}/{id:020}");
+    for (dir, id) in [("task", next), ("dead", next + 1)] {
+        let key = format!("quorate/queue/mail/{dir}/{id:020}");
         group.on(0, async |it| it.put(key, "1").await).await.unwrap();
     }
     assert_eq!(push(&group, 2).await, next + 2);

@@ -65,8 +65,8 @@ async fn start(count: usize) -> (Group, Arc<Database>) {
     (group, database)
 }
 
-fn alone(folder: &Path) -> AppBuilder {
-    let variables = [("QUORATE_SOLO", " True\r"), ("QUORATE_DATA_DIR", folder.to_str().unwrap())];
+fn alone(dir: &Path) -> AppBuilder {
+    let variables = [("QUORATE_SOLO", " True\r"), ("QUORATE_DATA_DIR", dir.to_str().unwrap())];
     App::from_vars("test", variables).unwrap()
 }
 
@@ -194,13 +194,13 @@ async fn a_job_and_shards_go_to_another_process_if_they_panic_in_one() {
 }
 
 #[tokio::test]
-async fn each_end_drains_the_work_and_releases_the_folder_and_the_locks() {
-    let folder = tempfile::tempdir().unwrap();
+async fn each_end_drains_the_work_and_releases_the_directory_and_the_locks() {
+    let dir = tempfile::tempdir().unwrap();
     for end in ["return", "error", "panic", "future"] {
         let has_drained = Arc::<AtomicBool>::default();
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let mut kept = None;
-        let builder = alone(folder.path()).time_to_live(600 * SECOND).stop_on(stopped);
+        let builder = alone(dir.path()).time_to_live(600 * SECOND).stop_on(stopped);
         let running = builder.run(async |app| {
             kept = Some((app.lock("lock").await?, app.clone()));
             app.spawn_leader("relay", Arc::clone(&has_drained), async |has_drained, lead| {
@@ -235,8 +235,8 @@ async fn each_end_drains_the_work_and_releases_the_folder_and_the_locks() {
 
 #[tokio::test]
 async fn invalid_work_of_the_start_ends_the_service() {
-    let folder = tempfile::tempdir().unwrap();
-    let running = alone(folder.path()).run(async |app| {
+    let dir = tempfile::tempdir().unwrap();
+    let running = alone(dir.path()).run(async |app| {
         app.spawn_shards("carts", 0, (), |(), _| pending::<Result<()>>());
         app.stopping().await;
         Ok(())
@@ -245,11 +245,11 @@ async fn invalid_work_of_the_start_ends_the_service() {
 }
 
 #[tokio::test]
-async fn an_application_that_ignores_the_stop_is_dropped_and_tokens_outlast_its_folder() {
+async fn an_application_that_ignores_the_stop_is_dropped_and_tokens_outlast_its_directory() {
     let mut tokens = Vec::new();
     for _ in 0..2 {
-        let folder = tempfile::tempdir().unwrap();
-        let running = alone(folder.path()).stop_within(SECOND / 10).run(async |app| {
+        let dir = tempfile::tempdir().unwrap();
+        let running = alone(dir.path()).stop_within(SECOND / 10).run(async |app| {
             app.spawn_leader("relay", (), |(), _| pending::<Result<()>>());
             let Owner::Here(lead) = app.find_leader("relay").await? else { panic!() };
             tokens.push(lead.token());
@@ -276,8 +276,8 @@ async fn a_client_without_a_group_runs_and_ends_well_while_it_waits() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frozen_work_fails_the_liveness_and_loses_its_leadership_only_on_request() {
     for gives_up in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let builder = alone(folder.path()).time_to_live(3 * SECOND);
+        let dir = tempfile::tempdir().unwrap();
+        let builder = alone(dir.path()).time_to_live(3 * SECOND);
         let builder = if gives_up { builder.give_up_when_frozen() } else { builder };
         let running = builder.run(async |app| {
             let (_thaw, frozen) = std::sync::mpsc::channel::<()>();

@@ -453,10 +453,9 @@ async fn dropping_the_future_at_any_moment_or_closing_the_session_frees_the_shar
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement, which `make measure ONLY=shards` runs"]
 async fn ten_thousand_shards_settle_on_a_hundred_processes() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let addresses = quorate_test_kit::free_addresses(3);
-    let start =
-        |it: &String| Node::builder(folder.path().join(it)).listen(it).form(addresses.clone());
+    let start = |it: &String| Node::builder(dir.path().join(it)).listen(it).form(addresses.clone());
     let nodes = futures::future::try_join_all(addresses.iter().map(start)).await.unwrap();
     nodes[0].ready().await.unwrap();
     for (name, first_count) in [("together", 100), ("after one", 1), ("after fifty", 50)] {

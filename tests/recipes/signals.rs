@@ -16,33 +16,33 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 /// Only the child process has this variable.
-const FOLDER: &str = "SIGNALLED_IN";
+const DIRECTORY: &str = "SIGNALLED_IN";
 const BLOCKS: &str = "the work blocks";
 const CANNOT_END: &str = "the process cannot end";
 
 struct Service {
     process: ChildProcess,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Service {
     /// Runs the current test in a child process, in which it calls `main`.
     fn spawn(main: fn(AppBuilder)) -> Self {
-        if let Some(folder) = std::env::var_os(FOLDER) {
+        if let Some(dir) = std::env::var_os(DIRECTORY) {
             print_warnings();
             let mut options = NodeOptions::default();
             options.solo = true;
-            options.data_dir = Some(folder.into());
+            options.data_dir = Some(dir.into());
             let builder = App::from_options("test", options).unwrap();
             main(builder.stop_on_signals().stop_within(Duration::from_millis(100)));
             std::process::exit(0);
         }
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args([std::thread::current().name().unwrap(), "--exact", "--nocapture"]);
-        command.env(FOLDER, folder.path().join("data"));
-        let process = ChildProcess::with_log(&mut command, &folder.path().join("log"));
-        Self { process, _folder: folder }
+        command.env(DIRECTORY, dir.path().join("data"));
+        let process = ChildProcess::with_log(&mut command, &dir.path().join("log"));
+        Self { process, _dir: dir }
     }
 
     fn signal_after(&self, line: &str, signal: Signal) {

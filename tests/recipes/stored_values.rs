@@ -96,8 +96,8 @@ async fn the_same_bytes_cause_no_reload_no_copy_and_no_conflict() {
 
 #[tokio::test]
 async fn a_process_reads_its_own_write_and_a_late_event_does_not_undo_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = quorate::Node::builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = quorate::Node::builder(dir.path()).solo().await.unwrap();
     // The check of this value holds the watch back until the gate is dropped.
     let (gate, wait) = std::sync::mpsc::channel::<()>();
     let wait = Mutex::new(wait);

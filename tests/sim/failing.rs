@@ -55,7 +55,7 @@ struct Outcome {
 /// Runs a node with one failure. Returns `None` if the node made fewer changes than that.
 fn attempt(failing: Failing) -> Option<Outcome> {
     let place = tempfile::Builder::new().prefix("quorate-failing").tempdir_in(run::place());
-    let place = place.expect("a folder");
+    let place = place.expect("a directory");
     disk::take_over(place.path(), Dice::new(failing.after).fork("disk"));
     let member = place.path().join("member");
     disk::fail(&member, failing);
@@ -83,14 +83,14 @@ fn real<T>(future: impl Future<Output = T>) -> T {
     runtime.expect("a runtime can be made").block_on(future)
 }
 
-async fn start(folder: &Path) -> Result<Node> {
-    Node::builder(folder).heartbeat(Duration::from_millis(20)).map_size(16 << 20).solo().await
+async fn start(dir: &Path) -> Result<Node> {
+    Node::builder(dir).heartbeat(Duration::from_millis(20)).map_size(16 << 20).solo().await
 }
 
 /// Writes until a write fails. Returns the acknowledged keys, and the error.
-async fn write(folder: &Path) -> (Vec<String>, Option<quorate::Error>) {
+async fn write(dir: &Path) -> (Vec<String>, Option<quorate::Error>) {
     let mut acknowledged = Vec::new();
-    let node = match start(folder).await {
+    let node = match start(dir).await {
         Ok(node) => node,
         Err(error) => return (acknowledged, Some(error)),
     };
@@ -110,8 +110,8 @@ async fn write(folder: &Path) -> (Vec<String>, Option<quorate::Error>) {
     (acknowledged, failed.or(ended.err()))
 }
 
-async fn read(folder: &Path) -> Result<Vec<String>> {
-    let node = start(folder).await?;
+async fn read(dir: &Path) -> Result<Vec<String>> {
+    let node = start(dir).await?;
     let mut found = Vec::new();
     for number in 0..PUTS {
         let key = format!("k{number}");

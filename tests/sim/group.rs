@@ -125,7 +125,7 @@ pub enum History {
 /// A member, running or not.
 pub struct Member {
     pub index: usize,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub address: String,
     host: Host,
     life: Arc<Mutex<Life>>,
@@ -219,11 +219,11 @@ impl Host {
     }
 }
 
-/// The files of a folder that this process has open.
-fn still_open(folder: &Path) -> Vec<PathBuf> {
+/// The files of a directory that this process has open.
+fn still_open(dir: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let paths = files.filter_map(|file| std::fs::read_link(file.path()).ok());
-    paths.filter(|path| path.starts_with(folder)).collect()
+    paths.filter(|path| path.starts_with(dir)).collect()
 }
 
 impl Member {
@@ -246,7 +246,7 @@ impl Member {
 
     /// Whether its state is marked as untrusted, so that it needs a repair from another member.
     pub fn is_distrusted(&self) -> bool {
-        self.folder.join("UNTRUSTED").exists()
+        self.dir.join("UNTRUSTED").exists()
     }
 
     pub fn is_paused(&self) -> bool {
@@ -267,8 +267,8 @@ impl Member {
     }
 }
 
-/// The folder of a member.
-pub fn folder(root: &Path, index: usize) -> PathBuf {
+/// The directory of a member.
+pub fn dir(root: &Path, index: usize) -> PathBuf {
     root.join(format!("m{index}"))
 }
 
@@ -277,7 +277,7 @@ impl Group {
     pub fn new(setup: Setup, root: &Path, book: Book, net: Net, points: Points) -> Self {
         let member = |index: usize| Member {
             index,
-            folder: folder(root, index),
+            dir: dir(root, index),
             address: setup.address(index),
             host: Host::new(index as HostId + 1, setup.rates[index]),
             life: Arc::default(),
@@ -309,12 +309,12 @@ impl Group {
         let addresses: Vec<String> = self.members.iter().map(|it| it.address.clone()).collect();
         let member = &mut self.members[index];
         let takes = Trouble { sync_takes: member.sync_takes, ..Trouble::default() };
-        disk::trouble(&member.folder, takes);
+        disk::trouble(&member.dir, takes);
         member.starts += 1;
         member.is_in_trouble = false;
         *member.life.lock().unwrap_or_else(PoisonError::into_inner) = Life::Starting;
         let life = Arc::clone(&member.life);
-        let builder = Node::builder(&member.folder)
+        let builder = Node::builder(&member.dir)
             .listen(&*member.address)
             .heartbeat(self.setup.heartbeat)
             .snapshot_every(self.setup.snapshot_every)
@@ -449,17 +449,17 @@ impl Group {
             }
             drop(runtime);
         }
-        for left in still_open(&member.folder) {
+        for left in still_open(&member.dir) {
             self.book.violation(format!("leak: m{index} has ended, but {left:?} is still open"));
         }
-        disk::restore(&member.folder);
+        disk::restore(&member.dir);
         self.net.runs(SIMULATION);
     }
 
     /// Kills the process of a member. Its machine still runs.
     pub fn kill(&mut self, index: usize) {
         self.book.say(|| format!("m{index} is killed"));
-        disk::killed(&self.members[index].folder);
+        disk::killed(&self.members[index].dir);
         self.end(index);
         self.net.reset_all(self.members[index].host.id);
     }
@@ -468,7 +468,7 @@ impl Group {
     pub fn lose_power(&mut self, index: usize) {
         self.book.say(|| format!("m{index} loses its power"));
         self.net.power_off(self.members[index].host.id);
-        disk::lose_power(&self.members[index].folder);
+        disk::lose_power(&self.members[index].dir);
         self.end(index);
     }
 
@@ -484,7 +484,7 @@ impl Group {
         member.lost.extend(was.into_iter().chain([index as u64 + 1]));
         member.has_replaced = Arc::default();
         self.book.pages().gone.insert(member.address.clone());
-        disk::wipe(&member.folder);
+        disk::wipe(&member.dir);
     }
 
     /// Starts a member again with a version that supports this level.
@@ -510,19 +510,19 @@ impl Group {
     pub fn distrust(&mut self, index: usize) {
         self.kill(index);
         self.book.say(|| format!("the state of m{index} is not trusted"));
-        let folder = &self.members[index].folder;
-        disk::trouble(folder, Trouble::default());
+        let dir = &self.members[index].dir;
+        disk::trouble(dir, Trouble::default());
         let write = |path: PathBuf, content: &[u8]| {
             let mut file = std::fs::File::create(path)?;
             std::io::Write::write_all(&mut file, content)?;
             file.sync_all()
         };
-        let written = write(folder.join("UNTRUSTED"), b"by the simulation")
-            .and_then(|()| std::fs::File::open(folder)?.sync_all())
-            .and_then(|()| std::fs::read_to_string(folder.join("CURRENT")))
+        let written = write(dir.join("UNTRUSTED"), b"by the simulation")
+            .and_then(|()| std::fs::File::open(dir)?.sync_all())
+            .and_then(|()| std::fs::read_to_string(dir.join("CURRENT")))
             .and_then(|current| {
                 let name = current.split(' ').next().unwrap_or_default();
-                write(folder.join(name).join("data.mdb"), b"rubbish")
+                write(dir.join(name).join("data.mdb"), b"rubbish")
             });
         written.expect("the disk of the member cannot be written");
     }
@@ -564,7 +564,7 @@ impl Group {
         self.book.say(|| format!("m{index} {trouble:?}"));
         let member = &mut self.members[index];
         member.is_in_trouble |= trouble.writes_fail.is_some() || trouble.syncs_fail.is_some();
-        disk::trouble(&member.folder, trouble);
+        disk::trouble(&member.dir, trouble);
     }
 
     /// Moves the simulated time forward by one step.
@@ -595,12 +595,12 @@ impl Group {
     /// Ends all members and clients.
     pub fn stop(&mut self) {
         (0..self.members.len()).for_each(|index| {
-            if !disk::is_right(&self.members[index].folder) {
+            if !disk::is_right(&self.members[index].dir) {
                 self.book.violation(format!(
                     "harness: the disk model of m{index} does not match its files"
                 ));
             }
-            disk::killed(&self.members[index].folder);
+            disk::killed(&self.members[index].dir);
             self.end(index);
         });
         drop(self.clients.runtime.take());

@@ -64,7 +64,7 @@ fn encode(report: &Report) -> Value {
 
 /// Runs one seed in a child process. Returns its report, or how the process ended.
 pub fn child(seed: u64) -> Value {
-    let set = [("SEED", seed.to_string()), (run::FOLDER, std::process::id().to_string())];
+    let set = [("SEED", seed.to_string()), (run::DIRECTORY, std::process::id().to_string())];
     start("seeds", seed, 0, set.into_iter())
 }
 
@@ -192,7 +192,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::StalePolicyAfterSnapshot => "auth",
         Bug::DefragmentLosesFlush | Bug::DefragmentNotSynced => "defragmentation",
         Bug::OldAddressIsKept
-        | Bug::CopiedFolderIsAccepted
+        | Bug::CopiedDirectoryIsAccepted
         | Bug::FoundsBesideSilent
         | Bug::FoundsBesideMember
         | Bug::FoundsWithTooFew
@@ -231,7 +231,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::JointStepIsSkipped
         | Bug::ForeignDataCounts
         | Bug::LaterGroupCounts
-        | Bug::RevertedFolderCounts
+        | Bug::RevertedDirectoryCounts
         | Bug::OldNonceAdmits
         | Bug::RestoreIgnoresClock
         | Bug::WritesDoNotWait

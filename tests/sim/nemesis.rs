@@ -137,7 +137,7 @@ pub struct Nemesis {
     pub counts: Vec<(String, u64)>,
     /// The number of members that have detected their wrong state hash.
     pub found: u64,
-    /// How often an older version refused a folder with a newer level.
+    /// How often an older version refused a directory with a newer level.
     pub refused: u64,
 }
 
@@ -422,7 +422,7 @@ impl Nemesis {
                     (Some(oldest), _) if oldest == victim => return,
                     // The oldest member keeps the group at its level, so each of the others can go back.
                     (Some(_), NEWEST) => OLDEST,
-                    // The older version has to refuse the folder, and `replace_failed` starts the newer one again.
+                    // The older version has to refuse the directory, and `replace_failed` starts the newer one again.
                     (None, NEWEST) if can_start && group.has_risen() => OLDEST,
                     (None, NEWEST) => return,
                     (_, _) => NEWEST,

@@ -7,7 +7,7 @@
 use crate::book::Book;
 use crate::dice::Dice;
 use crate::disk;
-use crate::group::{Setup, folder};
+use crate::group::{Setup, dir};
 use crate::net::{CLIENT_HOSTS, HostId, Net, SIMULATION};
 use quorate::sim::{Bug, FreeSpace, Hook, Point};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ pub struct Points(Arc<Inner>);
 struct Inner {
     net: Net,
     book: Book,
-    folders: Vec<PathBuf>,
+    dirs: Vec<PathBuf>,
     bugs: Vec<Bug>,
     state: Mutex<State>,
 }
@@ -69,9 +69,9 @@ const PREEMPTED: u64 = 100;
 const BETWEEN_PREEMPTED: u64 = 8;
 
 impl Points {
-    /// Points for members with folders in `root`. The variable `BUGS` names the bugs to enable.
+    /// Points for members with directories in `root`. The variable `BUGS` names the bugs to enable.
     pub fn new(dice: Dice, net: Net, book: Book, root: &Path, setup: &Setup) -> Self {
-        let folders = (0..setup.members).map(|index| folder(root, index)).collect();
+        let dirs = (0..setup.members).map(|index| dir(root, index)).collect();
         let bugs = enabled_bugs();
         let state = State {
             dice,
@@ -81,7 +81,7 @@ impl Points {
             fired: BTreeMap::new(),
             differing: BTreeSet::new(),
         };
-        Self(Arc::new(Inner { net, book, folders, bugs, state: Mutex::new(state) }))
+        Self(Arc::new(Inner { net, book, dirs, bugs, state: Mutex::new(state) }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -173,8 +173,8 @@ impl Hook for Points {
         self.0.book.say(|| format!("m{member} {happens:?} at {point:?}"));
         match happens {
             Happens::Stall => return,
-            Happens::PowerLoss => disk::lose_power(&self.0.folders[member]),
-            Happens::Kill => disk::killed(&self.0.folders[member]),
+            Happens::PowerLoss => disk::lose_power(&self.0.dirs[member]),
+            Happens::Kill => disk::killed(&self.0.dirs[member]),
         }
         self.0.net.power_off(host);
         self.0.book.fall(host);

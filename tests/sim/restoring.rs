@@ -2,8 +2,8 @@
 //! state.**
 //!
 //! The changes that a restore makes to the disk are recorded. Then, after each change, and for each way in which a disk
-//! can lose data, the folder is set to what it would have held. A node in that folder must refuse to start, or have all
-//! restored data, or find a folder in which nothing was begun. If the restore had returned, all data must be there;
+//! can lose data, the directory is set to what it would have held. A node in that directory must refuse to start, or have all
+//! restored data, or find a directory in which nothing was begun. If the restore had returned, all data must be there;
 //! otherwise the backup can be restored again.
 
 use crate::book::Book;
@@ -26,14 +26,14 @@ fn real<T>(future: impl Future<Output = T>) -> T {
     runtime.expect("a runtime can be made").block_on(future)
 }
 
-fn node(folder: &Path) -> Result<Node> {
+fn node(dir: &Path) -> Result<Node> {
     let heartbeat = Duration::from_millis(20);
-    real(Node::builder(folder).heartbeat(heartbeat).solo())
+    real(Node::builder(dir).heartbeat(heartbeat).solo())
 }
 
 /// Whether a node that starts there has all restored data, or `None` if it refuses to start.
-fn has_all(folder: &Path) -> Option<bool> {
-    match node(folder) {
+fn has_all(dir: &Path) -> Option<bool> {
+    match node(dir) {
         Ok(node) => Some(real(async {
             let found = node.client().get("key").await.expect("the read fails");
             node.shutdown().await.expect("the shutdown fails");
@@ -47,17 +47,17 @@ fn has_all(folder: &Path) -> Option<bool> {
     }
 }
 
-/// Whether the folder has no files that matter.
-fn is_empty(folder: &Path) -> bool {
-    let Ok(names) = fs::read_dir(folder) else { return true };
-    let names = names.map(|it| it.expect("the folder cannot be read"));
+/// Whether the directory has no files that matter.
+fn is_empty(dir: &Path) -> bool {
+    let Ok(names) = fs::read_dir(dir) else { return true };
+    let names = names.map(|it| it.expect("the directory cannot be read"));
     let mut names = names.map(|it| it.file_name().to_string_lossy().into_owned());
     names.all(|name| name == "LOCK" || name == "RESTORING.draft")
 }
 
 pub fn at_every_change() {
     let place = tempfile::Builder::new().prefix("quorate-restoring").tempdir_in(run::place());
-    let place = place.expect("a folder");
+    let place = place.expect("a directory");
     let (root, path) = (place.path().join("disk"), place.path().join("backup"));
     let old = node(&place.path().join("old")).expect("the node does not start");
     real(async {
@@ -75,7 +75,7 @@ pub fn at_every_change() {
     });
 
     let mut dice = Dice::new(1).fork("restoring");
-    fs::create_dir(&root).expect("the folder cannot be created");
+    fs::create_dir(&root).expect("the directory cannot be created");
     disk::take_over(&root, dice.fork("disk"));
     disk::record(Book::default());
     let member = root.join("member");
@@ -107,16 +107,13 @@ pub fn at_every_change() {
 
 /// Starts a node from an image, and restores the backup again unless all data is there. Returns the result of the
 /// start.
-fn try_on(image: Image, folder: &Path, path: &Path, starts_again: bool) -> Option<bool> {
-    disk::replace(folder, image);
-    let found = if is_empty(folder) { Some(false) } else { has_all(folder) };
-    assert!(
-        found != Some(false) || is_empty(folder),
-        "the node has started from an incomplete state"
-    );
+fn try_on(image: Image, dir: &Path, path: &Path, starts_again: bool) -> Option<bool> {
+    disk::replace(dir, image);
+    let found = if is_empty(dir) { Some(false) } else { has_all(dir) };
+    assert!(found != Some(false) || is_empty(dir), "the node has started from an incomplete state");
     if found != Some(true) {
-        real(Backup::restore(path, folder)).expect("the backup cannot be restored again");
-        assert!(!starts_again || has_all(folder) == Some(true));
+        real(Backup::restore(path, dir)).expect("the backup cannot be restored again");
+        assert!(!starts_again || has_all(dir) == Some(true));
     }
     found
 }

@@ -39,7 +39,7 @@ const WATCH_NOTICES: Duration = Duration::from_secs(30);
 
 pub fn run(seed: u64) -> Report {
     system::tune_allocator();
-    let root = folder(seed);
+    let root = dir(seed);
     let dice = Dice::new(seed);
     system::take_over_randomness(dice.fork("system"));
     system::set_clock(Duration::ZERO);
@@ -88,25 +88,25 @@ pub fn run(seed: u64) -> Report {
     run.report()
 }
 
-/// Error texts contain paths and are sent to clients, so two runs are only equal if their folders have the same name.
-fn folder(seed: u64) -> tempfile::TempDir {
-    let mut folder = tempfile::Builder::new();
-    match std::env::var(FOLDER) {
+/// Error texts contain paths and are sent to clients, so two runs are only equal if their directories have the same name.
+fn dir(seed: u64) -> tempfile::TempDir {
+    let mut dir = tempfile::Builder::new();
+    match std::env::var(DIRECTORY) {
         Ok(name) => {
             let name = format!("quorate-sim-{name}-{seed}");
-            // A killed process may have left the folder.
+            // A killed process may have left the directory.
             let _ = std::fs::remove_dir_all(place().join(&name));
-            folder.prefix(&name).rand_bytes(0).tempdir_in(place())
+            dir.prefix(&name).rand_bytes(0).tempdir_in(place())
         }
-        Err(_) => folder.prefix("quorate-sim").tempdir_in(place()),
+        Err(_) => dir.prefix("quorate-sim").tempdir_in(place()),
     }
-    .expect("a folder")
+    .expect("a directory")
 }
 
-/// The environment variable with the name of the folder of a run.
-pub const FOLDER: &str = "FOLDER";
+/// The environment variable with the name of the directory of a run.
+pub const DIRECTORY: &str = "DIRECTORY";
 
-/// A folder in memory, if there is one.
+/// A directory in memory, if there is one.
 pub fn place() -> PathBuf {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
@@ -373,6 +373,6 @@ impl Run {
     }
 
     fn disk(&self, which: impl Fn(&disk::Counts) -> u64) -> u64 {
-        self.group.members.iter().map(|member| which(&disk::counts(&member.folder))).sum()
+        self.group.members.iter().map(|member| which(&disk::counts(&member.dir))).sum()
     }
 }

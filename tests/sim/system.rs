@@ -102,23 +102,23 @@ fn fail(error: c_int) -> isize {
 }
 
 /// The absolute path of an argument.
-unsafe fn path(folder: c_int, name: *const c_char) -> PathBuf {
+unsafe fn path(dir: c_int, name: *const c_char) -> PathBuf {
     let name = Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(name) }.to_bytes()));
-    if name.is_absolute() || folder == libc::AT_FDCWD {
+    if name.is_absolute() || dir == libc::AT_FDCWD {
         return name.to_owned();
     }
-    match std::fs::read_link(format!("/proc/self/fd/{folder}")) {
-        Ok(folder) => folder.join(name),
+    match std::fs::read_link(format!("/proc/self/fd/{dir}")) {
+        Ok(dir) => dir.join(name),
         Err(_) => name.to_owned(),
     }
 }
 
-unsafe fn open_at(folder: c_int, name: *const c_char, flags: c_int, mode: libc::mode_t) -> c_int {
-    let open = || unsafe { libc::syscall(libc::SYS_openat, folder, name, flags, mode) as c_int };
+unsafe fn open_at(dir: c_int, name: *const c_char, flags: c_int, mode: libc::mode_t) -> c_int {
+    let open = || unsafe { libc::syscall(libc::SYS_openat, dir, name, flags, mode) as c_int };
     if !disk::is_on() {
         return open();
     }
-    let path = unsafe { path(folder, name) };
+    let path = unsafe { path(dir, name) };
     let change = match disk::before_open(&path, flags) {
         Ok(change) => change,
         Err(error) => return fail(error) as c_int,
@@ -145,22 +145,22 @@ pub unsafe extern "C" fn open64(name: *const c_char, flags: c_int, mode: libc::m
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn openat(
-    folder: c_int,
+    dir: c_int,
     name: *const c_char,
     flags: c_int,
     mode: libc::mode_t,
 ) -> c_int {
-    unsafe { open_at(folder, name, flags, mode) }
+    unsafe { open_at(dir, name, flags, mode) }
 }
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn openat64(
-    folder: c_int,
+    dir: c_int,
     name: *const c_char,
     flags: c_int,
     mode: libc::mode_t,
 ) -> c_int {
-    unsafe { open_at(folder, name, flags, mode) }
+    unsafe { open_at(dir, name, flags, mode) }
 }
 
 #[unsafe(no_mangle)]
@@ -314,11 +314,11 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
     }
 }
 
-unsafe fn unlink_at(folder: c_int, name: *const c_char, flags: c_int) -> c_int {
+unsafe fn unlink_at(dir: c_int, name: *const c_char, flags: c_int) -> c_int {
     if disk::is_on() {
-        disk::before_unlink(&unsafe { path(folder, name) });
+        disk::before_unlink(&unsafe { path(dir, name) });
     }
-    unsafe { libc::syscall(libc::SYS_unlinkat, folder, name, flags) as c_int }
+    unsafe { libc::syscall(libc::SYS_unlinkat, dir, name, flags) as c_int }
 }
 
 #[unsafe(no_mangle)]
@@ -327,8 +327,8 @@ pub unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn unlinkat(folder: c_int, name: *const c_char, flags: c_int) -> c_int {
-    unsafe { unlink_at(folder, name, flags) }
+pub unsafe extern "C" fn unlinkat(dir: c_int, name: *const c_char, flags: c_int) -> c_int {
+    unsafe { unlink_at(dir, name, flags) }
 }
 
 #[unsafe(no_mangle)]
@@ -340,7 +340,7 @@ pub unsafe extern "C" fn rmdir(name: *const c_char) -> c_int {
 pub unsafe extern "C" fn mkdir(name: *const c_char, mode: libc::mode_t) -> c_int {
     let made = unsafe { libc::syscall(libc::SYS_mkdirat, libc::AT_FDCWD, name, mode) as c_int };
     if made == 0 && disk::is_on() {
-        disk::made_folder(&unsafe { path(libc::AT_FDCWD, name) });
+        disk::made_directory(&unsafe { path(libc::AT_FDCWD, name) });
     }
     made
 }

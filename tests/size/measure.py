@@ -39,11 +39,11 @@ class Cost:
 class Project:
     """A program that depends on one version of quorate."""
 
-    folder: Path
+    directory: Path
     target: Path
 
     def command(self, *arguments: str) -> list[str]:
-        manifest = self.folder / "Cargo.toml"
+        manifest = self.directory / "Cargo.toml"
         places = [f"--manifest-path={manifest}", f"--target-dir={self.target}"]
         return ["cargo", *arguments, "--quiet", *places]
 
@@ -68,7 +68,7 @@ class Project:
     def cold_build(self) -> Cost:
         """Measures a debug build with all dependencies."""
         shutil.rmtree(self.target / "debug", ignore_errors=True)
-        subprocess.run(["cargo", "fetch", "--quiet"], cwd=self.folder, check=True)
+        subprocess.run(["cargo", "fetch", "--quiet"], cwd=self.directory, check=True)
         return self.cargo("build")
 
     def program_mb(self, profile: str) -> float:
@@ -76,13 +76,13 @@ class Project:
 
 
 def new_project(source: Path, program: str, options: str) -> Project:
-    folder = OUT / "project"
-    (folder / "src").mkdir(parents=True, exist_ok=True)
-    shutil.copy(ROOT / program, folder / "src/main.rs")
-    shutil.copy(source / "Cargo.lock", folder)
+    directory = OUT / "project"
+    (directory / "src").mkdir(parents=True, exist_ok=True)
+    shutil.copy(ROOT / program, directory / "src/main.rs")
+    shutil.copy(source / "Cargo.lock", directory)
     tokio = '"full"' if program == FIRST_PROGRAM else '"macros", "rt-multi-thread"'
     others = 'futures = "0.3"\ntracing-subscriber = "0.3"' if program == FIRST_PROGRAM else ""
-    (folder / "Cargo.toml").write_text(f"""\
+    (directory / "Cargo.toml").write_text(f"""\
 package = {{ name = "program", edition = "2024" }}
 profile.release.strip = true
 profile.release.package.quorate = {{ {os.environ.get("PROFILE", "")} }}
@@ -92,7 +92,7 @@ tokio = {{ version = "1", features = [{tokio}] }}
 {others}
 [workspace]
 """)
-    return Project(folder, OUT / "build")
+    return Project(directory, OUT / "build")
 
 
 def check(source: Path) -> Figures:
@@ -156,14 +156,14 @@ ROWS: dict[str, Callable[[Path], Figures]] = {
 
 
 def unpack(commit: str) -> Path:
-    folder = OUT / "beside"
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir()
+    directory = OUT / "beside"
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir()
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE)
     if archive.returncode != 0:
         sys.exit(f"{commit} is no commit of this clone: check it, or run git fetch --unshallow")
-    subprocess.run(["tar", "-xm"], cwd=folder, input=archive.stdout, check=True)
-    return folder
+    subprocess.run(["tar", "-xm"], cwd=directory, input=archive.stdout, check=True)
+    return directory
 
 
 def shown(value: float, unit: str) -> str:

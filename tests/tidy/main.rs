@@ -342,7 +342,7 @@ fn files_have_no_machine_specific_paths_and_no_markers_of_unfinished_work() {
                     !before.is_some_and(|it| it.is_alphanumeric() || "._-/".contains(it))
                 };
                 if text.match_indices(place).any(|(at, _)| own(at)) {
-                    faults.add(&path, line, format!("{place} is a folder of some machine"));
+                    faults.add(&path, line, format!("{place} is a directory of some machine"));
                 }
             }
             for word in UNFINISHED.iter().filter(|word| contains_word(text, word)) {
@@ -406,7 +406,7 @@ fn documents_name_files_that_exist() {
         for (line, text) in numbered(&read(&document)) {
             for word in text.split('`').skip(1).step_by(2) {
                 let is_path = word.ends_with(".rs") || word.starts_with("src/");
-                let exists = |folder: &str| root().join(folder).join(word).exists();
+                let exists = |dir: &str| root().join(dir).join(word).exists();
                 if is_path && !word.contains(' ') && !exists("") && !exists("src") {
                     faults.add(&document, line, format!("there is no {word}"));
                 }
@@ -580,13 +580,13 @@ fn sources() -> Vec<Source> {
 /// The paths, without extension, of the modules that a file declares for tests only.
 fn test_modules(path: &Path, text: &str) -> Vec<PathBuf> {
     let stem = path.file_stem().expect("a file has a name");
-    let folder = path.parent().expect("a file is in a folder");
-    let folder = if stem == "mod" || stem == "lib" { folder.to_owned() } else { folder.join(stem) };
+    let dir = path.parent().expect("a file is in a directory");
+    let dir = if stem == "mod" || stem == "lib" { dir.to_owned() } else { dir.join(stem) };
     let lines: Vec<&str> = text.lines().collect();
     let declared = lines.windows(2).filter(|pair| pair[0].trim() == "#[cfg(test)]");
     let names = declared.filter_map(|pair| {
         let (_, name) = pair[1].split_once("mod ")?;
-        name.strip_suffix(';').map(|name| folder.join(name))
+        name.strip_suffix(';').map(|name| dir.join(name))
     });
     names.collect()
 }
@@ -603,13 +603,13 @@ fn dependencies() -> Vec<String> {
     names
 }
 
-/// The sorted files below a folder, without hidden files and without the output of programs.
-fn files_below(folder: &Path) -> Vec<PathBuf> {
+/// The sorted files below a directory, without hidden files and without the output of programs.
+fn files_below(dir: &Path) -> Vec<PathBuf> {
     const OUTPUT: [&str; 4] = ["target", "quorate-data", "__pycache__", "node_modules"];
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder).expect("the folder is readable") {
-        let name = entry.expect("the folder is readable").file_name();
-        let path = folder.join(&name);
+    for entry in fs::read_dir(dir).expect("the directory is readable") {
+        let name = entry.expect("the directory is readable").file_name();
+        let path = dir.join(&name);
         if !name.to_string_lossy().starts_with('.') && !OUTPUT.iter().any(|it| name == *it) {
             if path.is_dir() { files.extend(files_below(&path)) } else { files.push(path) }
         }

@@ -19,7 +19,7 @@ pub(super) fn find(parameters: &Parameters, login: [&str; 4]) -> io::Result<Opti
     let path = parameters.text("passfile").map(PathBuf::from).or_else(in_home);
     let text = match path.map(text::read) {
         Some(Ok(text)) => text,
-        // The file in the home folder may serve only other programs, so it causes no error.
+        // The file in the home directory may serve only other programs, so it causes no error.
         Some(Err(error))
             if error.kind() == io::ErrorKind::InvalidData && parameters.has("passfile") =>
         {

@@ -42,7 +42,7 @@ pub(super) struct Servers {
 }
 
 struct Host {
-    /// A name, an IP address, or the folder of a Unix socket.
+    /// A name, an IP address, or the directory of a Unix socket.
     name: String,
     ip: Option<IpAddr>,
     port: u16,

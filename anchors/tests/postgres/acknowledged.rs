@@ -86,9 +86,9 @@ async fn entries(client: &Client, prefix: &str) -> Vec<KeyValue> {
     eventually("a read", read).await
 }
 
-pub(crate) async fn start_replica(url: &str, folder: &Path, address: &str) -> Replica {
+pub(crate) async fn start_replica(url: &str, dir: &Path, address: &str) -> Replica {
     let anchor = Autopilot::anchor(open(url, "billing").unwrap()).permit(PERMIT).anchor_key(SECRET);
-    Node::builder(folder).listen(address).group_name("billing").autopilot(anchor).await.unwrap()
+    Node::builder(dir).listen(address).group_name("billing").autopilot(anchor).await.unwrap()
 }
 
 pub(crate) fn stored_group(url: &str) -> StoredGroup {
@@ -99,28 +99,28 @@ pub(crate) fn stored_group(url: &str) -> StoredGroup {
 #[ignore = "another test runs it, and kills it"]
 async fn writes_in_a_process_of_its_own() {
     let Ok(line) = std::env::var("REPLICA") else { return };
-    let [url, folder, address, receipts, prefix] = Vec::from_iter(line.lines())[..] else { return };
+    let [url, dir, address, receipts, prefix] = Vec::from_iter(line.lines())[..] else { return };
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
-    let replica = start_replica(url, folder.as_ref(), address).await;
+    let replica = start_replica(url, dir.as_ref(), address).await;
     Receipts(receipts.into()).write_forever(&replica.client(), prefix).await;
 }
 
 /// `LOSSES` is the number of rounds.
 #[needs(postgres)]
 #[tokio::test]
-async fn no_acknowledged_write_is_lost_when_all_processes_vanish_with_their_folders() {
+async fn no_acknowledged_write_is_lost_when_all_processes_vanish_with_their_directories() {
     let losses = std::env::var("LOSSES").map_or(3, |text| text.parse().unwrap());
     let mut server = Postgres::new().await;
     stored_group(&server.url()).end_wait().await.unwrap();
-    let receipts = Receipts(server.folder().join("receipts"));
+    let receipts = Receipts(server.dir().join("receipts"));
     let mut keys = 0;
     for round in 0..=losses {
-        let folder = server.folder().join(format!("round-{round}"));
-        fs::create_dir(&folder).unwrap();
+        let dir = server.dir().join(format!("round-{round}"));
+        fs::create_dir(&dir).unwrap();
         let addresses = [(); REPLICAS].map(|()| free_address());
         let mut processes = Vec::new();
         for (index, address) in addresses.iter().enumerate() {
-            let data = folder.join(index.to_string());
+            let data = dir.join(index.to_string());
             let words = [
                 &server.url(),
                 data.to_str().unwrap(),
@@ -162,7 +162,7 @@ async fn no_acknowledged_write_is_lost_when_all_processes_vanish_with_their_fold
             () = kill => {}
         }
         drop(processes);
-        fs::remove_dir_all(&folder).unwrap();
+        fs::remove_dir_all(&dir).unwrap();
     }
     server.stop().await;
 }
@@ -172,9 +172,9 @@ async fn no_acknowledged_write_is_lost_when_all_processes_vanish_with_their_fold
 async fn a_distant_tool_takes_the_anchor_over_beside_a_busy_writer_and_keeps_its_writes() {
     let mut server = Postgres::new().await;
     stored_group(&server.url()).end_wait().await.unwrap();
-    let folder = server.folder();
-    let replica = start_replica(&server.url(), &folder.join("old"), &free_address()).await;
-    let receipts = Receipts(folder.join("receipts"));
+    let dir = server.dir();
+    let replica = start_replica(&server.url(), &dir.join("old"), &free_address()).await;
+    let receipts = Receipts(dir.join("receipts"));
     // Several appends fit between each read and swap of the tool.
     let proxy = SlowProxy::new(&server, Duration::from_millis(30));
     let take_over = async {
@@ -187,9 +187,9 @@ async fn a_distant_tool_takes_the_anchor_over_beside_a_busy_writer_and_keeps_its
         takeover = take_over => takeover,
     };
 
-    let file = folder.join("backup");
+    let file = dir.join("backup");
     fs::write(&file, takeover.contents().bytes.as_ref().unwrap()).unwrap();
-    let draft = takeover.draft(Some(&file), &folder.join("draft")).await.unwrap();
+    let draft = takeover.draft(Some(&file), &dir.join("draft")).await.unwrap();
     draft.node().client().put("mode", "new").await.unwrap();
     draft.commit().await.unwrap();
     eventually("the replica has the new data", async || client.get("mode").await.ok()?).await;

@@ -11,17 +11,17 @@ fn try_all(server: &Postgres, cases: &[(&str, &str, &str)]) {
     let fill = |text: &str| {
         let text = text.replace("URL", "postgres://shop:hunter2@localhost:PORT/postgres");
         text.replace("PORT", &server.port().to_string())
-            .replace("DIR", server.folder().to_str().unwrap())
+            .replace("DIR", server.dir().to_str().unwrap())
     };
     for (variables, address, expected) in cases {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--ignored", "--nocapture", "reads_in_a_process_of_its_own"]);
-        command.env_clear().env("HOME", server.folder()).env("ADDRESS", fill(address));
+        command.env_clear().env("HOME", server.dir()).env("ADDRESS", fill(address));
         command.envs(
             variables.split(' ').filter_map(|it| it.split_once('=')).map(|it| (it.0, fill(it.1))),
         );
-        let said = String::from_utf8(command.current_dir(server.folder()).output().unwrap().stdout)
-            .unwrap();
+        let said =
+            String::from_utf8(command.current_dir(server.dir()).output().unwrap().stdout).unwrap();
         assert!(
             said.contains(expected) && !said.contains("hunter2"),
             "{variables} {address}: {said}"
@@ -64,7 +64,7 @@ async fn server_with_passwords() -> Postgres {
 async fn each_form_connects_or_is_refused_by_name() {
     let mut server = server_with_passwords().await;
     let lines = "other:*:*:*:wrong\r\nlocalhost:*:postgres:shop:hunter\\2\r\n";
-    std::fs::write(server.folder().join("lines"), lines).unwrap();
+    std::fs::write(server.dir().join("lines"), lines).unwrap();
     let bare = "postgres://shop@localhost:PORT/postgres";
     let by_query = "postgres://localhost/postgres?port=PORT&user=shop@server&password=hunter2";
     try_all(
@@ -110,7 +110,7 @@ async fn each_form_connects_or_is_refused_by_name() {
 #[tokio::test]
 async fn each_connection_reads_the_password_from_its_file() {
     let mut server = server_with_passwords().await;
-    let file = server.folder().join("password");
+    let file = server.dir().join("password");
     std::fs::write(&file, "old").unwrap();
     let url = format!("{}/postgres?user=shop&password_file={}", server.url(), file.display());
     let anchor = open(&url, "billing").unwrap();

@@ -56,9 +56,9 @@ async fn relay(mut client: TcpStream, mut ports: watch::Receiver<u16>) {
 #[ignore = "another test runs it, and kills it"]
 async fn holds_in_a_process_of_its_own() {
     let Ok(line) = std::env::var("HOLDER") else { return };
-    let [url, folder, address, steps] = Vec::from_iter(line.lines())[..] else { return };
+    let [url, dir, address, steps] = Vec::from_iter(line.lines())[..] else { return };
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
-    let replica = start_replica(url, folder.as_ref(), address).await;
+    let replica = start_replica(url, dir.as_ref(), address).await;
     let file = File::options().create(true).append(true).open(steps).unwrap();
     let hold = async || {
         let lock = replica.client().session(PERMIT / 3).await?.lock("work").await?;
@@ -91,7 +91,7 @@ impl Holders {
         self.root.path().join("steps")
     }
 
-    /// Kills a replica, and starts one with an empty folder at its address.
+    /// Kills a replica, and starts one with an empty directory at its address.
     async fn replace(&mut self, index: usize) {
         if let Some(mut old) = self.processes[index].take() {
             old.signal(Signal::KILL);
@@ -99,8 +99,8 @@ impl Holders {
         }
         self.starts += 1;
         let [data, steps] = [self.root.path().join(self.starts.to_string()), self.steps()];
-        let [folder, steps] = [&data, &steps].map(|path| path.to_str().unwrap());
-        let words = [&self.switches[index].url, folder, &self.addresses[index], steps];
+        let [dir, steps] = [&data, &steps].map(|path| path.to_str().unwrap());
+        let words = [&self.switches[index].url, dir, &self.addresses[index], steps];
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--ignored", "--nocapture", "holds_in_a_process_of_its_own"]);
         command.env("HOLDER", words.join("\n")).stdout(Stdio::null());
@@ -201,8 +201,8 @@ async fn a_restart_keeps_the_group_and_a_synchronous_failover_keeps_the_data() {
     let mut first = Postgres::new().await;
     stored_group(&first.url()).end_wait().await.unwrap();
     let switch = Switch::to(&first).await;
-    let folder = tempfile::tempdir().unwrap();
-    let replica = start_replica(&switch.url, folder.path(), &free_address()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let replica = start_replica(&switch.url, dir.path(), &free_address()).await;
     let group = group_of(&replica).await;
     first.stop().await;
     until_permit_ends(&replica).await;
@@ -254,8 +254,8 @@ async fn a_clone_from_a_dump_is_a_service_of_its_own_even_in_a_cluster_that_has_
     let mut primary = Postgres::new().await;
     stored_group(&primary.url()).end_wait().await.unwrap();
     let switch = Switch::to(&primary).await;
-    let folder = tempfile::tempdir().unwrap();
-    let original = start_replica(&switch.url, &folder.path().join("1"), &free_address()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let original = start_replica(&switch.url, &dir.path().join("1"), &free_address()).await;
     eventually("a put", async || original.client().put("key", "").await).await;
     let dump = primary.program("pg_dump").arg(primary.url()).output().unwrap().stdout;
     let mut standby = primary.add_standby().await;
@@ -263,11 +263,11 @@ async fn a_clone_from_a_dump_is_a_service_of_its_own_even_in_a_cluster_that_has_
     switch.move_to(&standby);
 
     standby.execute("CREATE DATABASE staging");
-    fs::write(standby.folder().join("dump"), dump).unwrap();
+    fs::write(standby.dir().join("dump"), dump).unwrap();
     let staging = standby.url() + "/staging";
     let restored = standby.program("psql").args(["-Xqf", "dump", &staging]).output().unwrap();
     assert!(restored.status.success(), "{restored:?}");
-    let clone = start_replica(&staging, &folder.path().join("2"), &free_address()).await;
+    let clone = start_replica(&staging, &dir.path().join("2"), &free_address()).await;
     assert_ne!(group_of(&clone).await, group_of(&original).await);
     assert!(clone.client().get("key").await.unwrap().is_some());
     drop((clone, original));
@@ -280,9 +280,9 @@ async fn a_clone_from_a_dump_is_a_service_of_its_own_even_in_a_cluster_that_has_
 async fn a_tool_does_not_take_the_other_primary_for_a_clone() {
     let mut primary = Postgres::new().await;
     stored_group(&primary.url()).end_wait().await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let address = free_address();
-    let replica = start_replica(&primary.url(), folder.path(), &address).await;
+    let replica = start_replica(&primary.url(), dir.path(), &address).await;
     group_of(&replica).await;
     let mut standby = primary.add_standby().await;
     standby.promote();
@@ -312,7 +312,7 @@ async fn a_role_or_a_server_without_the_timeline_works_and_asks_for_it_only_once
         assert_eq!(anchor.timeline(&anchor.read_version(Record).await.unwrap().unwrap()), None);
         server.execute("DROP SCHEMA quorate CASCADE");
     }
-    let log = fs::read_to_string(server.folder().join("log")).unwrap();
+    let log = fs::read_to_string(server.dir().join("log")).unwrap();
     let errors = log.lines().filter(|line| line.contains("ERROR") && line.contains("pg_control"));
     // The check of the adapter begins several calls at once.
     assert!((2..=20).contains(&errors.count()), "{log}");

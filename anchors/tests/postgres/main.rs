@@ -54,8 +54,8 @@ async fn the_adapter_conforms_directly_after_a_restart_and_behind_a_pooler() {
          server_round_robin = 1\ndefault_pool_size = 3\n",
         server.port()
     );
-    std::fs::write(server.folder().join("pooler.ini"), settings).unwrap();
-    let log = server.folder().join("pooler.log");
+    std::fs::write(server.dir().join("pooler.ini"), settings).unwrap();
+    let log = server.dir().join("pooler.log");
     let _pooler = ChildProcess::with_log(server.pgbouncer().arg("pooler.ini"), &log);
     server.execute("DROP TABLE quorate_anchor");
     let url = format!("postgres://postgres@127.0.0.1:{port}");
@@ -72,7 +72,7 @@ async fn the_adapter_conforms_directly_after_a_restart_and_behind_a_pooler() {
 async fn a_large_configuration_outlives_its_replica_with_more_than_512_kib_of_history() {
     let mut server = Postgres::new().await;
     let changes = if std::env::var_os("THOROUGH").is_some() { 200 } else { 8 };
-    let kept = many_changes::survive(&server.url(), server.folder(), changes).await.unwrap();
+    let kept = many_changes::survive(&server.url(), server.dir(), changes).await.unwrap();
     assert_eq!(kept, 20.min(changes + 1));
     server.stop().await;
 }
@@ -114,9 +114,8 @@ async fn tls_is_verified_as_the_url_demands_and_a_denial_is_not_a_missing_record
     assert!(made.status.success(), "{made:?}");
     server.start().await;
 
-    let with = |mode, file| {
-        format!("{url}?sslmode={mode}&sslrootcert={}/{file}", server.folder().display())
-    };
+    let with =
+        |mode, file| format!("{url}?sslmode={mode}&sslrootcert={}/{file}", server.dir().display());
     conforms(&server, &open(&with("verify-full", "ca.pem"), "billing").unwrap()).await.unwrap();
     let by_name = |url: String| url.replace("127.0.0.1", "localhost");
     for accepted in

@@ -42,7 +42,7 @@ async fn after_refused_connections_only_the_renewals_of_the_leader_go_on_at_once
     await_backends(&server, 0).await;
     // This call may still find its closed connection.
     leader.read(Record).await.unwrap_err();
-    let log = server.folder().join("log");
+    let log = server.dir().join("log");
     let attempts = || std::fs::read_to_string(&log).unwrap().matches("too many conn").count();
 
     for (anchor, slot) in [(&follower, Record), (&leader, Backup)] {
@@ -133,9 +133,9 @@ async fn a_login_that_a_pooler_refuses_is_a_denial_and_its_stopped_database_is_a
          auth_file = users\nquery_wait_timeout = 1\n",
         server.port()
     );
-    std::fs::write(server.folder().join("pooler.ini"), settings).unwrap();
-    std::fs::write(server.folder().join("users"), "\"shop\" \"right\"\n").unwrap();
-    let log = server.folder().join("pooler.log");
+    std::fs::write(server.dir().join("pooler.ini"), settings).unwrap();
+    std::fs::write(server.dir().join("users"), "\"shop\" \"right\"\n").unwrap();
+    let log = server.dir().join("pooler.log");
     let _pooler = ChildProcess::with_log(server.pgbouncer().arg("pooler.ini"), &log);
     let url = |login, database| format!("postgres://{login}@127.0.0.1:{port}/{database}");
     eventually("the pooler answers", async || read(&url("shop:right", "shop")).await).await;

@@ -60,7 +60,7 @@ async fn a_replica_starts_and_saves_although_its_first_call_outlasts_the_limit_o
     // The first read takes seven round trips, and the limit is 5 s.
     let proxy = SlowProxy::new(&server, Duration::from_secs(1));
     let anchor = Autopilot::anchor(open(&proxy.url, "billing").unwrap()).anchor_key(SECRET);
-    let node = Node::builder(server.folder().join("replica")).listen(&*free_address());
+    let node = Node::builder(server.dir().join("replica")).listen(&*free_address());
     let replica = node.group_name("billing").autopilot(anchor).await.unwrap();
     let client = replica.client();
     let minute = Duration::from_secs(60);

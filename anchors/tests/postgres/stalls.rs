@@ -27,7 +27,7 @@ async fn three_replicas_outlast(begin: fn(&Postgres), end: fn(&Postgres)) {
     let anchor = || open(&(server.url() + "?options=-crole%3Dshop"), "billing").unwrap();
     StoredGroup::new(anchor(), "billing").permit(permit).plaintext().end_wait().await.unwrap();
     let replicas = ["a", "b", "c"].map(|name| {
-        let node = Node::builder(server.folder().join(name)).listen(&*free_address()).plaintext();
+        let node = Node::builder(server.dir().join(name)).listen(&*free_address()).plaintext();
         node.group_name("billing").autopilot(Autopilot::anchor(anchor()).permit(permit))
     });
     let replicas = try_join_all(replicas).await.unwrap();

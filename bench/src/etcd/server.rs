@@ -26,8 +26,8 @@ const STATUS_PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) struct Start<'a> {
     /// The index of this member, from 0.
     pub(crate) index: usize,
-    /// The folder for its data and its log file. It must exist.
-    pub(crate) folder: &'a Path,
+    /// The directory for its data and its log file. It must exist.
+    pub(crate) dir: &'a Path,
     pub(crate) peer_ports: &'a [u16],
     pub(crate) client_ports: &'a [u16],
     pub(crate) heartbeat_ms: u64,
@@ -49,8 +49,8 @@ pub(crate) fn find() -> std::result::Result<PathBuf, String> {
             .then_some(named.clone())
             .ok_or_else(|| format!("ETCD_BIN is set to {}, which is not a file", named.display()));
     }
-    let folders = env::var_os("PATH").unwrap_or_default();
-    let mut candidates = env::split_paths(&folders).map(|folder| folder.join("etcd"));
+    let dirs = env::var_os("PATH").unwrap_or_default();
+    let mut candidates = env::split_paths(&dirs).map(|dir| dir.join("etcd"));
     candidates.find(|candidate| candidate.is_file()).ok_or_else(|| {
         "there is no etcd in PATH, and ETCD_BIN does not name one; Debian has it in the \
          package etcd-server, see bench/README.md"
@@ -58,7 +58,7 @@ pub(crate) fn find() -> std::result::Result<PathBuf, String> {
     })
 }
 
-/// Finds the program `quorate-etcd`, which cargo builds into the folder of this one.
+/// Finds the program `quorate-etcd`, which cargo builds into the directory of this one.
 pub(crate) fn find_quorate_etcd() -> Result<PathBuf> {
     let program = env::current_exe()?.with_file_name("quorate-etcd");
     let build = "cargo build --release -p quorate-etcd --features program";
@@ -77,18 +77,18 @@ pub(crate) fn version(binary: &Path) -> Result<String> {
     Ok(version.trim().to_owned())
 }
 
-/// The command that starts a member on loopback. Its output goes to `etcd.log` in its folder.
+/// The command that starts a member on loopback. Its output goes to `etcd.log` in its directory.
 pub(crate) fn command(binary: &Path, start: &Start<'_>) -> Result<Command> {
-    let log = OpenOptions::new().create(true).append(true).open(start.folder.join("etcd.log"))?;
+    let log = OpenOptions::new().create(true).append(true).open(start.dir.join("etcd.log"))?;
     let peer = url(start.peer_ports[start.index]);
     let client = url(start.client_ports[start.index]);
     let mut command = Command::new(binary);
     command.arg("--name").arg(name(start.index));
-    command.arg("--data-dir").arg(start.folder.join("data"));
+    command.arg("--data-dir").arg(start.dir.join("data"));
     command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
     command.args(["--initial-cluster", &members(start.peer_ports)]);
-    // After a restart etcd reads this from its folder and ignores the argument.
+    // After a restart etcd reads this from its directory and ignores the argument.
     command.args(["--initial-cluster-state", "new"]);
     command.args(["--initial-cluster-token", "quorate-bench"]);
     command.args(["--heartbeat-interval", &start.heartbeat_ms.to_string()]);

@@ -1,6 +1,6 @@
 //! Tests all operations of the adapter with a real etcd.
 //!
-//! Each test starts a member in a temporary folder. `server::find` says which etcd that is.
+//! Each test starts a member in a temporary directory. `server::find` says which etcd that is.
 
 use super::server::{self, Start, Status};
 use super::{Etcd, Session, Watch};
@@ -20,7 +20,7 @@ const TTL: Duration = Duration::from_secs(5);
 struct Member {
     process: ChildProcess,
     binary: PathBuf,
-    folder: TempDir,
+    dir: TempDir,
     ports: [u16; 2],
     endpoint: String,
 }
@@ -28,11 +28,11 @@ struct Member {
 impl Member {
     async fn start() -> Self {
         let binary = server::find().unwrap();
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let ports = free_ports();
-        let process = spawn(&binary, folder.path(), ports);
+        let process = spawn(&binary, dir.path(), ports);
         let endpoint = format!("127.0.0.1:{}", ports[1]);
-        let member = Self { process, binary, folder, ports, endpoint };
+        let member = Self { process, binary, dir, ports, endpoint };
         let status = timeout(PATIENCE, member.led()).await.expect("a leader");
         assert!(status.is_leader);
         assert!(
@@ -47,7 +47,7 @@ impl Member {
     }
 
     async fn restart(&mut self) {
-        self.process = spawn(&self.binary, self.folder.path(), self.ports);
+        self.process = spawn(&self.binary, self.dir.path(), self.ports);
         timeout(PATIENCE, self.led()).await.expect("a leader");
     }
 
@@ -65,16 +65,16 @@ impl Member {
     }
 }
 
-fn spawn(binary: &Path, folder: &Path, [peer, client]: [u16; 2]) -> ChildProcess {
+fn spawn(binary: &Path, dir: &Path, [peer, client]: [u16; 2]) -> ChildProcess {
     let start = Start {
         index: 0,
-        folder,
+        dir,
         peer_ports: &[peer],
         client_ports: &[client],
         heartbeat_ms: 100,
         election_ms: 1000,
     };
-    ChildProcess::with_log(&mut server::command(binary, &start).unwrap(), &folder.join("etcd.log"))
+    ChildProcess::with_log(&mut server::command(binary, &start).unwrap(), &dir.join("etcd.log"))
 }
 
 /// A port for other members, which is not used, and one for clients.

@@ -66,7 +66,7 @@ struct Addresses {
 struct Processes {
     /// A follower, the other two members, and the remote client.
     children: Vec<Child>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 /// One line of the table.
@@ -82,18 +82,18 @@ struct Measured {
 
 impl Processes {
     async fn start(options: &Options, addresses: &Addresses) -> Result<Self> {
-        let folder = tempfile::tempdir_in(&options.data)?;
+        let dir = tempfile::tempdir_in(&options.data)?;
         let spawn = |_| Child::spawn(|command| command.arg("floors-process"));
         let mut children = (0..4).map(spawn).collect::<Result<Vec<_>>>()?;
         let members = &addresses.advertised;
         let starts = children.iter_mut().enumerate().map(|(index, child)| {
             let member = addresses.listen.get(index).map(|listen| (listen.clone(), index));
-            let folder = folder.path().join(index.to_string());
-            child.ask::<bool>(Order::Start { folder, member, members: members.clone() })
+            let dir = dir.path().join(index.to_string());
+            child.ask::<bool>(Order::Start { dir, member, members: members.clone() })
         });
         let leads = try_join_all(starts).await?;
         children.swap(0, leads.iter().position(|leads| !leads).ok_or("all members lead")?);
-        Ok(Self { children, _folder: folder })
+        Ok(Self { children, _dir: dir })
     }
 
     async fn run(&mut self, place: Place, work: &Work) -> Result<Timing> {

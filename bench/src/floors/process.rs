@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 pub(super) enum Order {
     /// The answer tells whether the process is the Raft leader.
     Start {
-        folder: PathBuf,
+        dir: PathBuf,
         /// The address on which a member listens, and its index in `members`.
         member: Option<(String, usize)>,
         members: Vec<String>,
@@ -30,8 +30,8 @@ pub(crate) async fn serve() -> Result {
     let host = || started.get().ok_or("the process has not been started");
     answer_parent(async |order| -> Result<Value> {
         Ok(match order {
-            Order::Start { folder, member, members } => {
-                let host = start(folder, member, members).await?;
+            Order::Start { dir, member, members } => {
+                let host = start(dir, member, members).await?;
                 let status = host.node.as_ref().map(Node::status);
                 _ = started.set(Arc::new(host));
                 status.is_some_and(|status| status.leader == Some(status.id)).into()
@@ -44,16 +44,16 @@ pub(crate) async fn serve() -> Result {
 }
 
 async fn start(
-    folder: PathBuf,
+    dir: PathBuf,
     member: Option<(String, usize)>,
     members: Vec<String>,
 ) -> Result<Host> {
     let Some((listen, index)) = member else {
         let client = Client::connect(&members).await?;
-        return Ok(Host { client, node: None, folder, members });
+        return Ok(Host { client, node: None, dir, members });
     };
-    let builder = Node::builder(folder.join("member")).listen(listen).advertise(&members[index]);
+    let builder = Node::builder(dir.join("member")).listen(listen).advertise(&members[index]);
     let node = builder.form(&members).await?;
     node.ready().await?;
-    Ok(Host { client: node.client(), node: Some(node), folder, members })
+    Ok(Host { client: node.client(), node: Some(node), dir, members })
 }

@@ -15,18 +15,18 @@ use tokio::time::{Instant, sleep};
 pub(super) struct Host {
     pub(super) client: Client,
     pub(super) node: Option<Node>,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) members: Vec<String>,
 }
 
 impl Host {
     /// A remote service in the process of the remote client, and otherwise a solo one.
     pub(super) async fn start_app(&self) -> Result<App> {
-        let folder = self.folder.join(format!("solo-{}", fastrand::u64(..)));
+        let dir = self.dir.join(format!("solo-{}", fastrand::u64(..)));
         let variables = match self.node {
             Some(_) => vec![
                 ("QUORATE_SOLO", "true".to_owned()),
-                ("QUORATE_DATA_DIR", folder.display().to_string()),
+                ("QUORATE_DATA_DIR", dir.display().to_string()),
             ],
             None => vec![("QUORATE_ENDPOINTS", self.members.join(","))],
         };

@@ -129,8 +129,8 @@ pub(crate) async fn run(options: Options) -> Result {
     }
     scaled.seconds = began.elapsed().as_secs_f64();
     if let Some(file) = &options.json {
-        if let Some(folder) = file.parent() {
-            std::fs::create_dir_all(folder)?;
+        if let Some(dir) = file.parent() {
+            std::fs::create_dir_all(dir)?;
         }
         std::fs::write(file, serde_json::to_vec_pretty(&scaled)?)?;
     }

@@ -15,32 +15,32 @@ use tempfile::TempDir;
 
 pub(crate) struct BackupCopy {
     pub(crate) node: Node,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl BackupCopy {
     pub(crate) async fn of_bytes(data: &[u8]) -> Result<Self, Failure> {
-        let folder = private_folder()?;
-        let mut file = tempfile::NamedTempFile::new_in(&folder)?;
+        let dir = private_directory()?;
+        let mut file = tempfile::NamedTempFile::new_in(&dir)?;
         file.write_all(data)?;
         Self::of_file(file.path()).await
     }
 
     pub(super) async fn of_file(file: &Path) -> Result<Self, Failure> {
-        let folder = private_folder()?;
-        let last = Backup::restore(file, folder.path()).await?.backup.revision;
+        let dir = private_directory()?;
+        let last = Backup::restore(file, dir.path()).await?.backup.revision;
         // Commands show the revision of the copy, which has to stay near that of the backup.
-        Self::start(Node::builder(folder.path()).revisions_from(last.get() + 1), folder).await
+        Self::start(Node::builder(dir.path()).revisions_from(last.get() + 1), dir).await
     }
 
     /// The data of a new group.
     pub(super) async fn empty() -> Result<Self, Failure> {
-        let folder = private_folder()?;
-        Self::start(Node::builder(folder.path()).revisions_without_clock(), folder).await
+        let dir = private_directory()?;
+        Self::start(Node::builder(dir.path()).revisions_without_clock(), dir).await
     }
 
-    async fn start(builder: NodeBuilder, folder: TempDir) -> Result<Self, Failure> {
-        Ok(Self { node: builder.hold_format_level().solo().await?, _folder: folder })
+    async fn start(builder: NodeBuilder, dir: TempDir) -> Result<Self, Failure> {
+        Ok(Self { node: builder.hold_format_level().solo().await?, _dir: dir })
     }
 
     /// Like `to_read`, but an anchor that has never had data gives an empty copy.
@@ -104,7 +104,7 @@ pub(super) fn no_saved_state(group: &StoredGroup) -> Failure {
 }
 
 /// The data has all values and the hashes of passwords.
-pub(crate) fn private_folder() -> Result<TempDir, Failure> {
+pub(crate) fn private_directory() -> Result<TempDir, Failure> {
     let made = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
     made.map_err(|it| Failure::from(it).hint("set TMPDIR to a directory for a copy of the data"))
 }

@@ -6,7 +6,7 @@
 //!
 //! A takeover stops the service for a permit. So each refusal that can come before it does.
 
-use super::copy::{self, BackupCopy, client_of, data_of, private_folder};
+use super::copy::{self, BackupCopy, client_of, data_of, private_directory};
 use super::locate::{Need, is_refused_secret, search};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
@@ -68,12 +68,12 @@ pub(crate) async fn change<T>(
     };
     write(client_of(&copy.node, connection).await?).await?;
     check_size(group, &copy.node).await?;
-    let folder = private_folder()?;
+    let dir = private_directory()?;
     let (takeover, old) = take_over(group, flags, out).await?;
     if !creates(takeover.contents()) {
         complete_data(group, takeover.contents())?;
     }
-    let draft = takeover.draft(old.as_deref(), folder.path()).await.map_err(refused)?;
+    let draft = takeover.draft(old.as_deref(), dir.path()).await.map_err(refused)?;
     let written = write(client_of(draft.node(), connection).await?).await?;
     draft.commit().await.map_err(refused)?;
     Ok(written)
@@ -112,10 +112,10 @@ pub(crate) async fn restore(
         require_operator(&contents, connection).await?;
     }
     refuse_if_serving(group, &contents, flags, connection, "stop all replicas first").await?;
-    let folder = private_folder()?;
+    let dir = private_directory()?;
     let (takeover, old) = take_over(group, flags, out).await?;
     let spinner = progress::spinner("waiting until the old sessions have ended");
-    let draft = takeover.draft(Some(source.file), folder.path()).await.map_err(refused)?;
+    let draft = takeover.draft(Some(source.file), dir.path()).await.map_err(refused)?;
     drop(spinner);
     if source.without_auth && draft.node().authenticator().is_enabled() {
         draft.node().client().auth().disable().await?;
@@ -147,11 +147,11 @@ pub(super) async fn accept_loss(
             "warning: no saved state is left, so the service will start without data and users",
         );
     }
-    let folder = private_folder()?;
+    let dir = private_directory()?;
     let (takeover, old) = take_over(group, flags, out).await?;
     let keys = takeover.contents().backup.as_ref().map(|it| it.keys);
     let spinner = progress::spinner("waiting until the old sessions have ended");
-    let draft = takeover.draft(keys.and(old.as_deref()), folder.path()).await.map_err(refused)?;
+    let draft = takeover.draft(keys.and(old.as_deref()), dir.path()).await.map_err(refused)?;
     drop(spinner);
     draft.commit().await.map_err(refused)?;
     report(keys.unwrap_or(0), old, out)

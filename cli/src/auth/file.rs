@@ -83,9 +83,9 @@ pub(super) async fn apply(
 /// Applies the policy to a temporary group in this process, and returns it as that group has stored it. So a dry run
 /// has the same checks as a real one.
 async fn rehearse(policy: Policy, is_enabled: bool) -> Result<Policy, Failure> {
-    let folder = crate::anchor::copy::private_folder()
+    let dir = crate::anchor::copy::private_directory()
         .map_err(|failure| failure.context("a dry run needs a temporary directory"))?;
-    let node = Node::builder(folder.path()).solo().await?;
+    let node = Node::builder(dir.path()).solo().await?;
     let auth = node.client().auth();
     let stored = async {
         if is_enabled {

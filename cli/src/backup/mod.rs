@@ -86,7 +86,7 @@ pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Re
         Draft::create_in(&std::env::temp_dir())?
     } else {
         check_target(&args.file, args.force, "choose another name, or add --force to replace it")?;
-        Draft::create_in(folder_of(&args.file))?
+        Draft::create_in(directory_of(&args.file))?
     };
     let (info, doubt) = match connection.unserved() {
         Some(Unserved { group, cause }) => {
@@ -250,7 +250,7 @@ pub(crate) async fn restore(
 
 pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
     let Recover { data_dir, log_dir, into, backup, .. } = &args;
-    // The operator deletes the old folders later, and would delete a new one inside them too.
+    // The operator deletes the old directories later, and would delete a new one inside them too.
     if is_within(into, data_dir) || log_dir.as_ref().is_some_and(|old| is_within(into, old)) {
         return Err(Failure::usage(
             "--into is within a directory of the old member: name a new one beside it, and keep \
@@ -260,9 +260,9 @@ pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
     if let Some(file) = backup {
         check_target(file, false, "choose another name")?;
     }
-    // The parent of the new folder may be read-only, as that of a volume is. So the temporary file is inside it.
-    let _folder = NewFolder::create(into)?;
-    let draft = Draft::create_in(backup.as_deref().map_or(into, folder_of))?;
+    // The parent of the new directory may be read-only, as that of a volume is. So the temporary file is inside it.
+    let _dir = NewDirectory::create(into)?;
+    let draft = Draft::create_in(backup.as_deref().map_or(into, directory_of))?;
     let written = draft.fill(async |file| {
         let written = Backup::from_folder(data_dir, log_dir.as_deref(), file).await;
         written.map_err(hint_if_open("stop that member first"))
@@ -312,16 +312,16 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
     steps
 }
 
-async fn restore_into(file: &Path, folder: &Path, without_auth: bool) -> Result<Restored, Failure> {
+async fn restore_into(file: &Path, dir: &Path, without_auth: bool) -> Result<Restored, Failure> {
     let _spinner = progress::spinner("restoring");
     let restored = match without_auth {
-        true => Backup::restore_without_auth(file, folder).await,
-        false => Backup::restore(file, folder).await,
+        true => Backup::restore_without_auth(file, dir).await,
+        false => Backup::restore(file, dir).await,
     };
     restored.map_err(hint_if_open("name a new directory"))
 }
 
-/// Adds `hint` to the error for a folder that a running member uses.
+/// Adds `hint` to the error for a directory that a running member uses.
 fn hint_if_open(hint: &str) -> impl Fn(quorate::Error) -> Failure {
     move |error| match error.reason() {
         Reason::AlreadyOpen { .. } => Failure::from(error).hint(hint),
@@ -329,18 +329,18 @@ fn hint_if_open(hint: &str) -> impl Fn(quorate::Error) -> Failure {
     }
 }
 
-/// Whether `path`, which need not exist, is `folder` or lies in it.
-fn is_within(path: &Path, folder: &Path) -> bool {
+/// Whether `path`, which need not exist, is `dir` or lies in it.
+fn is_within(path: &Path, dir: &Path) -> bool {
     let mut ancestors = path.ancestors().chain([Path::new(".")]);
     let existing = ancestors.find_map(|it| fs::canonicalize(it).ok());
-    existing.zip(fs::canonicalize(folder).ok()).is_some_and(|(path, old)| path.starts_with(old))
+    existing.zip(fs::canonicalize(dir).ok()).is_some_and(|(path, old)| path.starts_with(old))
 }
 
-fn step_for_replicas(folder: &Path) -> String {
+fn step_for_replicas(dir: &Path) -> String {
     format!(
         "Replicas instead: start one on {}, and the others with empty directories. With an anchor, \
          no directory is needed: run `quorate restore FILE --into-anchor`.",
-        folder.display()
+        dir.display()
     )
 }
 
@@ -403,18 +403,18 @@ fn check_target(file: &Path, may_replace: bool, advice: &str) -> Result<(), Fail
     Ok(())
 }
 
-fn folder_of(file: &Path) -> &Path {
-    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+fn directory_of(file: &Path) -> &Path {
+    file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn cannot(what: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::from(error).context(format!("cannot {what} {}", path.display()))
 }
 
-/// A folder that is removed again if this process has created it, and nothing was restored into it.
-struct NewFolder<'a>(Option<&'a Path>);
+/// A directory that is removed again if this process has created it, and nothing was restored into it.
+struct NewDirectory<'a>(Option<&'a Path>);
 
-impl<'a> NewFolder<'a> {
+impl<'a> NewDirectory<'a> {
     fn create(path: &'a Path) -> Result<Self, Failure> {
         if path.is_dir() {
             return Ok(Self(None));
@@ -426,14 +426,14 @@ impl<'a> NewFolder<'a> {
             .mode(0o700)
             .create(path)
             .map_err(cannot("create", path))?;
-        new.into_iter().map(folder_of).try_for_each(sync_folder)?;
+        new.into_iter().map(directory_of).try_for_each(sync_directory)?;
         Ok(Self(Some(path)))
     }
 }
 
-impl Drop for NewFolder<'_> {
+impl Drop for NewDirectory<'_> {
     fn drop(&mut self) {
-        // This fails for a folder that is not empty, as it should.
+        // This fails for a directory that is not empty, as it should.
         let _ = self.0.map(fs::remove_dir);
     }
 }
@@ -442,9 +442,9 @@ impl Drop for NewFolder<'_> {
 struct Draft(NamedTempFile);
 
 impl Draft {
-    fn create_in(folder: &Path) -> Result<Self, Failure> {
-        let file = tempfile::Builder::new().prefix(".quorate-backup-").tempfile_in(folder);
-        file.map(Self).map_err(|error| cannot("write into", folder)(error.kind().into()))
+    fn create_in(dir: &Path) -> Result<Self, Failure> {
+        let file = tempfile::Builder::new().prefix(".quorate-backup-").tempfile_in(dir);
+        file.map(Self).map_err(|error| cannot("write into", dir)(error.kind().into()))
     }
 
     fn path(&self) -> &Path {
@@ -476,14 +476,14 @@ impl Draft {
         let renamed =
             if may_replace { self.0.persist(file) } else { self.0.persist_noclobber(file) };
         renamed.map_err(|failed| cannot("write", file)(failed.error))?;
-        sync_folder(folder_of(file))
+        sync_directory(directory_of(file))
     }
 }
 
-/// A new name survives a loss of power only after its folder is synced.
-fn sync_folder(folder: &Path) -> Result<(), Failure> {
+/// A new name survives a loss of power only after its directory is synced.
+fn sync_directory(dir: &Path) -> Result<(), Failure> {
     if !cfg!(unix) {
-        return Ok(()); // other systems cannot open a folder as a file
+        return Ok(()); // other systems cannot open a directory as a file
     }
-    fs::File::open(folder).and_then(|it| it.sync_all()).map_err(cannot("sync", folder))
+    fs::File::open(dir).and_then(|it| it.sync_all()).map_err(cannot("sync", dir))
 }

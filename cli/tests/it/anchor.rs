@@ -9,7 +9,7 @@ use tempfile::TempDir;
 pub struct Service {
     name: &'static str,
     pub store: Postgres,
-    folder: TempDir,
+    dir: TempDir,
     address: String,
 }
 
@@ -18,7 +18,7 @@ impl Service {
         Self {
             name: "shop",
             store: Postgres::new().await,
-            folder: TempDir::new().unwrap(),
+            dir: TempDir::new().unwrap(),
             address: free_address(),
         }
     }
@@ -26,7 +26,7 @@ impl Service {
     pub fn command(&self, words: &str) -> Command {
         let mut command = quorate(&Vec::from_iter(words.split(' ')));
         command.env("QUORATE_ANCHOR", self.store.url()).env("QUORATE_GROUP_NAME", self.name);
-        command.env("QUORATE_PERMIT", "6s").env("QUORATE_TIMEOUT", "20s").current_dir(&self.folder);
+        command.env("QUORATE_PERMIT", "6s").env("QUORATE_TIMEOUT", "20s").current_dir(&self.dir);
         command.env("QUORATE_ANCHOR_KEY", SECRET);
         command
     }
@@ -46,7 +46,7 @@ impl Service {
         replica
     }
 
-    /// Starts a further replica, with a folder of its own.
+    /// Starts a further replica, with a directory of its own.
     pub fn join(&self) -> Running {
         let address = free_address();
         let words = format!("serve --data-dir data-{address} --listen {address}");
@@ -106,7 +106,7 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     let undone = service.run(&format!("config rollback mode {good}")).ok();
     let kept = undone.stderr.split_whitespace().find(|it| it.ends_with(".backup")).unwrap();
     let replica = service.start();
-    assert_eq!(service.mode(), "1", "the old folder does not bring the value back");
+    assert_eq!(service.mode(), "1", "the old directory does not bring the value back");
     service.run(&format!("restore {kept} --into-anchor")).exits(6, "stop all replicas");
     stop(replica);
 
@@ -135,13 +135,13 @@ async fn a_backup_from_the_anchor_of_0_1_needs_an_orderly_end_and_each_one_needs
     service.run("config set mode 1 --no-wait").ok();
     stop(replica);
     service.run("backup file").ok();
-    let good = std::fs::read(service.folder.path().join("file")).unwrap();
+    let good = std::fs::read(service.dir.path().join("file")).unwrap();
     let replica = start_held();
     service.run("config set mode 2").ok();
     drop(replica);
     service.run("config get mode").exits(0, "may lack the latest");
     service.run("backup file --force").exits(4, "has not ended in order");
-    assert_eq!(std::fs::read(service.folder.path().join("file")).unwrap(), good);
+    assert_eq!(std::fs::read(service.dir.path().join("file")).unwrap(), good);
 
     stop(service.start());
     service.store.execute("DELETE FROM quorate_anchor WHERE slot = 'record'");
@@ -168,7 +168,7 @@ async fn a_backup_is_taken_from_the_anchor_if_the_members_have_no_majority() {
 async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     let mut service = Service::new().await;
     let replica = service.start();
-    std::fs::write(service.folder.path().join("password"), "open sesame").unwrap();
+    std::fs::write(service.dir.path().join("password"), "open sesame").unwrap();
     let as_root =
         |words: &str| service.run(&format!("{words} --user root --password-file password"));
     service.run("config set mode 1 --no-wait").ok();
@@ -244,7 +244,7 @@ async fn an_operator_ends_the_wait_for_a_long_permit_unless_the_group_runs() {
         .exits(6, "being renewed");
 
     drop(replica);
-    std::fs::remove_dir_all(service.folder.path().join("data")).unwrap();
+    std::fs::remove_dir_all(service.dir.path().join("data")).unwrap();
     service.run("anchor end-wait").ok();
     let replica = start();
     assert_eq!(service.mode(), "1");
@@ -310,7 +310,7 @@ async fn health_and_status_say_why_replicas_wait_and_for_how_long() {
     service.run("anchor end-wait").ok();
     replica.stderr_line("serves requests");
     drop(replica);
-    std::fs::remove_dir_all(service.folder.path().join("data")).unwrap();
+    std::fs::remove_dir_all(service.dir.path().join("data")).unwrap();
     health_with("has lost its majority");
     let _replica = start();
     health_with("no longer renews the anchor");

@@ -8,7 +8,7 @@ use serde_json::json;
 use std::fs;
 use std::process::Command;
 
-/// The command with the words of `line`. A word that begins with `@` is a file in the group's folder.
+/// The command with the words of `line`. A word that begins with `@` is a file in the group's directory.
 pub fn command(group: &Group, line: &str) -> Command {
     let word = |it: &str| it.strip_prefix('@').map_or(it.to_owned(), |name| group.path(name));
     let mut command = group.command(&[]);
@@ -237,8 +237,8 @@ fn a_restored_group_still_denies_unless_it_is_restored_without_auth() {
     ask_as(&old, "root", "role grant app backup").ok();
     ask_as(&old, "app", "backup @file").ok();
     for (flag, code) in [("", 6), (" --without-auth", 0)] {
-        let new = Group::start_with(1, false, |folder| {
-            ask(&old, &format!("restore @file {}{flag}", folder.display())).ok();
+        let new = Group::start_with(1, false, |dir| {
+            ask(&old, &format!("restore @file {}{flag}", dir.display())).ok();
         });
         ask(&new, "put a 1").exits(code, "");
     }

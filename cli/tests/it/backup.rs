@@ -6,18 +6,18 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-fn names_in(folder: &str) -> Vec<String> {
-    let entries = fs::read_dir(folder).unwrap();
+fn names_in(dir: &str) -> Vec<String> {
+    let entries = fs::read_dir(dir).unwrap();
     entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 #[test]
 fn backup_is_verified_never_overwritten_silently_and_restored() {
     let group = Group::start(1);
-    let (folder, file) = (group.path("backups"), group.path("backups/state"));
+    let (dir, file) = (group.path("backups"), group.path("backups/state"));
     group.run(&["backup", &file]).exits(1, "cannot write into");
-    fs::create_dir(&folder).unwrap();
-    group.run(&["backup", &folder, "--force"]).exits(2, "not a regular file");
+    fs::create_dir(&dir).unwrap();
+    group.run(&["backup", &dir, "--force"]).exits(2, "not a regular file");
     group.run(&["put", "a", "1"]).ok();
     let saved = group.run(&["backup", &file, "--json"]).ok().json();
     assert!(saved["keys"] == 1 && saved["is_current"] == true, "{saved}");
@@ -39,16 +39,16 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
         let mut command = Command::new("env");
         command.arg("--default-signal=HUP").arg(backup.get_program()).args(backup.get_args());
         let waiting = Running::start(&mut command);
-        wait_for("the temporary file", || (names_in(&folder).len() == 2).then_some(()));
+        wait_for("the temporary file", || (names_in(&dir).len() == 2).then_some(()));
         waiting.signal(signal);
         waiting.finish().exits(code, "");
-        assert_eq!(names_in(&folder), ["state"]);
+        assert_eq!(names_in(&dir), ["state"]);
     }
 
-    let restore = |folder: &Path| run(quorate(&["restore", &file]).arg(folder));
-    let new = Group::start_with(1, false, |folder| {
-        assert!(restore(folder).ok().stdout.contains("Next steps"));
-        restore(folder).exits(2, "");
+    let restore = |dir: &Path| run(quorate(&["restore", &file]).arg(dir));
+    let new = Group::start_with(1, false, |dir| {
+        assert!(restore(dir).ok().stdout.contains("Next steps"));
+        restore(dir).exits(2, "");
     });
     let read = new.run(&["get", "b", "--json"]).ok().json();
     assert_eq!(read["entries"][0]["value"], "2");
@@ -69,8 +69,8 @@ fn each_restore_of_one_backup_goes_on_above_the_one_before_and_warns_of_nothing(
         |group: &Group| group.run(&["put", "a", "1", "--json"]).ok().json()["revision"].as_u64();
     let mut revisions = vec![put(&first)];
     for size in [3, 1] {
-        revisions.push(put(&Group::start_with(size, false, |folder| {
-            let restored = run(quorate(&["restore", &file]).arg(folder)).ok();
+        revisions.push(put(&Group::start_with(size, false, |dir| {
+            let restored = run(quorate(&["restore", &file]).arg(dir)).ok();
             assert!(!restored.stderr.contains("warning"), "{restored:?}");
         })));
     }
@@ -112,15 +112,15 @@ fn group_without_a_majority_is_backed_up_only_if_a_stale_file_is_allowed_and_is_
     assert!(mistyped.code != Some(0) && mistyped.stderr.contains("mistyped"), "{mistyped:?}");
     assert!(!Path::new(&unused).exists() && !Path::new(&group.path("mistyped")).exists());
 
-    let three = Group::start_with(3, false, |folder| match Path::new(&file).exists() {
+    let three = Group::start_with(3, false, |dir| match Path::new(&file).exists() {
         false => {
-            assert!(recover(&old, folder, &["--backup", &file]).ok().stdout.contains("restore"))
+            assert!(recover(&old, dir, &["--backup", &file]).ok().stdout.contains("restore"))
         }
-        true => drop(run(quorate(&["restore", &file]).arg(folder)).ok()),
+        true => drop(run(quorate(&["restore", &file]).arg(dir)).ok()),
     });
-    let one = Group::start_with(1, false, |folder| {
-        assert_eq!(recover(&old, folder, &["--json"]).ok().json()["backup"]["keys"], 1);
-        assert!(names_in(folder.to_str().unwrap()).iter().all(|it| !it.contains("backup")));
+    let one = Group::start_with(1, false, |dir| {
+        assert_eq!(recover(&old, dir, &["--json"]).ok().json()["backup"]["keys"], 1);
+        assert!(names_in(dir.to_str().unwrap()).iter().all(|it| !it.contains("backup")));
     });
     for new in [three, one] {
         assert_eq!(new.run(&["get", "a", "--value-only"]).ok().stdout, "kept");
@@ -130,9 +130,9 @@ fn group_without_a_majority_is_backed_up_only_if_a_stale_file_is_allowed_and_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_with_a_log_folder_of_its_own_is_recovered() {
-    let folder = tempfile::tempdir().unwrap();
-    let [data, log, new] = ["data", "log", "a/b/new"].map(|it| folder.path().join(it));
+async fn member_with_a_log_directory_of_its_own_is_recovered() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, log, new] = ["data", "log", "a/b/new"].map(|it| dir.path().join(it));
     let node = quorate::Node::builder(&data).log_dir(&log).solo().await.unwrap();
     node.client().put("a", "1").await.unwrap();
     node.shutdown().await.unwrap();

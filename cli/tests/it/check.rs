@@ -8,15 +8,15 @@ const CHECK: [&str; 5] = ["check", "--heartbeat", "10s", "--duration", "300ms"];
 
 #[test]
 fn disk_is_measured_and_nothing_is_left_on_it() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let ran = run(quorate(&CHECK).arg("--json").arg("--dir").arg(folder.path()));
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let ran = run(quorate(&CHECK).arg("--json").arg("--dir").arg(dir.path()));
     let disk = &ran.json()["checks"][0];
     let is_in_memory = disk["problem"].as_str().is_some_and(|it| it.contains("in memory"));
     ran.exits(if is_in_memory { 7 } else { 0 }, "");
     assert!(disk["kind"] == "disk" && disk["max_ms"].as_f64() > Some(0.0), "{disk}");
-    assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 
-    run(quorate(&CHECK).arg("--dir").arg(folder.path().join("missing")))
+    run(quorate(&CHECK).arg("--dir").arg(dir.path().join("missing")))
         .exits(2, "writable directory");
     run(&mut quorate(&CHECK)).exits(2, "--dir");
     run(quorate(&["check"]).env("QUORATE_HEARTBEAT", "1ms")).exits(2, "20ms");

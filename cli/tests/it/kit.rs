@@ -214,7 +214,7 @@ pub struct Member {
 pub struct Group {
     pub members: Vec<Member>,
     has_tls: bool,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Group {
@@ -223,7 +223,7 @@ impl Group {
         Self::start_with(size, false, |_| {})
     }
 
-    /// Like `start`. `prepare` gets the data folder of each founder before the founder starts.
+    /// Like `start`. `prepare` gets the data directory of each founder before the founder starts.
     pub fn start_with(size: usize, has_tls: bool, prepare: impl FnMut(&Path)) -> Self {
         Self::form(size, has_tls, "form", prepare)
     }
@@ -235,8 +235,8 @@ impl Group {
 
     /// `option` tells [`member_process`] how to found the group.
     fn form(size: usize, has_tls: bool, option: &str, mut prepare: impl FnMut(&Path)) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut group = Self { members: Vec::new(), has_tls, folder };
+        let dir = tempfile::tempdir().unwrap();
+        let mut group = Self { members: Vec::new(), has_tls, dir };
         for _ in 0..size {
             let at = group.add(group.free_address());
             prepare(&group.members[at].data_dir);
@@ -252,8 +252,8 @@ impl Group {
 
     /// Starts replicas with a zone each, and waits until all are ready.
     pub fn of_replicas(size: usize) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut group = Self { members: Vec::new(), has_tls: false, folder };
+        let dir = tempfile::tempdir().unwrap();
+        let mut group = Self { members: Vec::new(), has_tls: false, dir };
         (0..size).for_each(|_| _ = group.add(group.free_address()));
         for at in 0..size {
             group.members[at].options["peers"] = json!(group.addresses().join(","));
@@ -264,9 +264,9 @@ impl Group {
         group
     }
 
-    /// A path in the group's temporary folder.
+    /// A path in the group's temporary directory.
     pub fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).to_str().unwrap().to_owned()
+        self.dir.path().join(name).to_str().unwrap().to_owned()
     }
 
     /// An address of this group's own at which nothing listens.
@@ -288,7 +288,7 @@ impl Group {
         self.members[at].process.as_ref().unwrap().signal(signal);
     }
 
-    /// Starts a member again with its folder, and waits until it is ready, which needs a majority.
+    /// Starts a member again with its directory, and waits until it is ready, which needs a majority.
     pub fn restart(&mut self, at: usize) {
         self.kill(at);
         self.spawn(at);

@@ -4,12 +4,12 @@ use crate::kit::{Group, quorate, run};
 use std::fs;
 
 #[test]
-fn serve_refuses_a_removed_flag_or_field_before_it_makes_a_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("a.toml"), "refound_after = '2m'").unwrap();
+fn serve_refuses_a_removed_flag_or_field_before_it_makes_a_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("a.toml"), "refound_after = '2m'").unwrap();
     let serve = |flags: &str| {
         let mut command = quorate(&["serve", "--solo", "--data-dir", "data"]);
-        run(command.args(flags.split(' ')).current_dir(&folder))
+        run(command.args(flags.split(' ')).current_dir(&dir))
     };
     serve("--detect-exits").exits(2, "--detect-exits is no longer an option");
     serve("--refound-after 2m").exits(2, "run `quorate refound`");
@@ -18,7 +18,7 @@ fn serve_refuses_a_removed_flag_or_field_before_it_makes_a_folder() {
     // Only the heartbeat is wrong, and its range is checked after all other values are read.
     serve("--detect-exits=false --refound-after never --revisions-from-clock --heartbeat 1ms")
         .exits(2, "--heartbeat is");
-    assert!(!folder.path().join("data").exists());
+    assert!(!dir.path().join("data").exists());
 }
 
 #[test]

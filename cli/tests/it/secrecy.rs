@@ -59,13 +59,13 @@ async fn leaks(program: &str) -> Vec<&'static str> {
     store.execute("CREATE DATABASE shop OWNER shop");
     store.execute("ALTER SYSTEM SET log_statement = 'all'");
     store.execute("SELECT pg_reload_conf()");
-    let folder = tempfile::tempdir().unwrap();
-    fs::set_permissions(&folder, PermissionsExt::from_mode(0o755)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    fs::set_permissions(&dir, PermissionsExt::from_mode(0o755)).unwrap();
     let address = format!("postgres://shop:{MARKER}@127.0.0.1:{}/shop", store.port());
     let command = |words: &str| {
         let mut command = Command::new("sh");
         command.args(["-c", r#"umask 022 && exec "$@""#, "sh", program]).args(words.split(' '));
-        copy_environment(&quorate(&[]), &mut command).current_dir(&folder);
+        copy_environment(&quorate(&[]), &mut command).current_dir(&dir);
         command.env("QUORATE_ANCHOR", &address).env("QUORATE_GROUP_NAME", "shop");
         command.env("QUORATE_SECRET", SECRET).env("QUORATE_TIMEOUT", "20s");
         command
@@ -93,12 +93,12 @@ async fn leaks(program: &str) -> Vec<&'static str> {
     texts.insert("metrics", kit::http(&probes, "GET /metrics", "localhost"));
     let dump = store.program("pg_dump").arg(store.url() + "/shop").output().unwrap();
     texts.insert("a dump", String::from_utf8(dump.stdout).unwrap());
-    let mut is_in_files = is_found_by_other_user(folder.path());
+    let mut is_in_files = is_found_by_other_user(dir.path());
     replica.signal(Signal::TERM);
     texts.insert("the service's log", replica.finish().ok().stderr);
-    is_in_files |= is_found_by_other_user(folder.path());
+    is_in_files |= is_found_by_other_user(dir.path());
     store.stop().await;
-    let log = fs::read_to_string(store.folder().join("log")).unwrap();
+    let log = fs::read_to_string(store.dir().join("log")).unwrap();
     texts.insert("the database's log", log);
 
     let hex = String::from_iter(MARKER.bytes().map(|byte| format!("{byte:02x}")));

@@ -7,9 +7,9 @@ use std::fs;
 use std::process::Command;
 use tempfile::{TempDir, tempdir};
 
-fn serve(folder: &TempDir, flags: &str) -> Command {
+fn serve(dir: &TempDir, flags: &str) -> Command {
     let mut command = quorate(&["serve"]);
-    command.args(flags.split_whitespace()).current_dir(folder);
+    command.args(flags.split_whitespace()).current_dir(dir);
     command
 }
 
@@ -41,11 +41,11 @@ fn stop(member: Running) {
 
 #[test]
 fn flags_win_over_variables_and_those_over_the_file_and_the_data_outlasts_a_restart() {
-    let (folder, address) = (tempdir().unwrap(), free_address());
+    let (dir, address) = (tempdir().unwrap(), free_address());
     let file = "\u{feff}data-dir = 'data'\r\nsolo = true\r\nquota = '64MiB'\r\ngroup_name = 'file'\r\ndisplay_name = 'file'";
-    fs::write(folder.path().join("a.toml"), file).unwrap();
+    fs::write(dir.path().join("a.toml"), file).unwrap();
     let mut command =
-        serve(&folder, &format!("--config a.toml --listen {address} --display-name flag"));
+        serve(&dir, &format!("--config a.toml --listen {address} --display-name flag"));
     command.envs([("QUORATE_GROUP_NAME", "variable"), ("QUORATE_DISPLAY_NAME", "variable")]);
     // A member does not log in, so it must not ask for this user's password.
     command.envs([("QUORATE_DATA_DIR", ""), ("QUORATE_USER", "ann")]);
@@ -72,45 +72,45 @@ fn flags_win_over_variables_and_those_over_the_file_and_the_data_outlasts_a_rest
 
 #[test]
 fn the_secret_in_a_file_of_options_is_used() {
-    let (folder, address) = (tempdir().unwrap(), free_address());
+    let (dir, address) = (tempdir().unwrap(), free_address());
     let secret = quorate_test_kit::SECRET;
     let file = format!("data_dir = 'data'\nsolo = true\nlisten = '{address}'\nsecret = '{secret}'");
-    fs::write(folder.path().join("a.toml"), file).unwrap();
-    let member = Running::start(&mut serve(&folder, "--config a.toml"));
+    fs::write(dir.path().join("a.toml"), file).unwrap();
+    let member = Running::start(&mut serve(&dir, "--config a.toml"));
     member.stderr_line("serves requests");
     run(quorate(&["status", "--endpoints", &address]).env("QUORATE_SECRET", secret)).ok();
 }
 
 #[test]
-fn a_wrong_option_is_named_as_it_was_written_and_makes_no_folder() {
-    let folder = tempdir().unwrap();
-    let fails = |flags, words| drop(run(&mut serve(&folder, flags)).exits(2, words));
+fn a_wrong_option_is_named_as_it_was_written_and_makes_no_directory() {
+    let dir = tempdir().unwrap();
+    let fails = |flags, words| drop(run(&mut serve(&dir, flags)).exits(2, words));
     fails("", "--data-dir is not set");
     fails("--data-dir d --solo=false", "set --form to");
     fails("--data-dir d --heartbeat 200", "--heartbeat is \"200\"");
     fails("--plaintext --cacert a", "--plaintext is");
     fails("--data-dir d --http-listen 80", "--http-listen");
     fails("--config a", "cannot read the options from a");
-    run(serve(&folder, "").env("QUORATE_QUOTA", "8G")).exits(2, "QUORATE_QUOTA is");
+    run(serve(&dir, "").env("QUORATE_QUOTA", "8G")).exits(2, "QUORATE_QUOTA is");
     for (text, words) in [
         ("sole = true", "unknown field `sole`"),
         ("\nsolo: true", "line 2 is not TOML"),
         (r#"{"keep_revisions": 5}"#, "`keep_revisions` in a is"),
     ] {
-        fs::write(folder.path().join("a"), text).unwrap();
+        fs::write(dir.path().join("a"), text).unwrap();
         fails("--data-dir d --config a --keep-all-history", words);
     }
-    assert!(!folder.path().join("d").exists());
+    assert!(!dir.path().join("d").exists());
     fails("--data-dir d --solo --listen 0.0.0.0:0", "traffic with --plaintext");
 }
 
 #[test]
 fn founders_wait_for_each_other_and_a_learner_is_ready_after_its_promotion() {
-    let (folder, addresses) = (tempdir().unwrap(), [(); 3].map(|()| free_address()));
+    let (dir, addresses) = (tempdir().unwrap(), [(); 3].map(|()| free_address()));
     let founders = addresses[..2].join(",");
     let member = |at: usize, how| {
         start(&mut serve(
-            &folder,
+            &dir,
             &format!("--data-dir {at} --listen {} {how} {founders}", addresses[at]),
         ))
     };
@@ -130,11 +130,11 @@ fn founders_wait_for_each_other_and_a_learner_is_ready_after_its_promotion() {
 
 #[test]
 fn replicas_found_a_group_and_one_leaves_it_at_sigterm() {
-    let (folder, addresses) = (tempdir().unwrap(), [(); 3].map(|()| free_address()));
+    let (dir, addresses) = (tempdir().unwrap(), [(); 3].map(|()| free_address()));
     let peers = addresses.join(",");
     let replicas = [0, 1, 2].map(|at| {
         let flags = format!("--data-dir {at} --listen {} --expect 3 --group-name a", addresses[at]);
-        start(serve(&folder, &flags).env("QUORATE_PEERS", &peers))
+        start(serve(&dir, &flags).env("QUORATE_PEERS", &peers))
     });
     replicas.iter().for_each(|it| probe(it, "/readyz", 200, "ready"));
     ask(&peers, "put a 1").ok();
@@ -147,8 +147,8 @@ fn replicas_found_a_group_and_one_leaves_it_at_sigterm() {
 #[test]
 fn a_command_without_an_endpoint_reaches_a_solo_member_without_an_address() {
     let _port = crate::kit::reserve_default_port();
-    let folder = tempdir().unwrap();
-    let member = Running::start(&mut serve(&folder, "--solo --data-dir data"));
+    let dir = tempdir().unwrap();
+    let member = Running::start(&mut serve(&dir, "--solo --data-dir data"));
     member.stderr_line("at 127.0.0.1:7401 serves requests");
     run(&mut quorate(&["put", "a", "1", "--timeout", "30s"])).ok();
     assert_eq!(ask("127.0.0.1:7401", "get a --value-only").ok().stdout, "1");
@@ -160,7 +160,7 @@ fn a_command_without_an_endpoint_reaches_a_solo_member_without_an_address() {
 
 #[test]
 fn a_member_starts_with_a_new_secret_and_a_policy_whose_keys_can_be_replaced() {
-    let folder = tempdir().unwrap();
+    let dir = tempdir().unwrap();
     let address = free_address();
     let new_secret = || run(&mut quorate(&["secret"])).ok().stdout;
     let secret = new_secret();
@@ -168,15 +168,15 @@ fn a_member_starts_with_a_new_secret_and_a_policy_whose_keys_can_be_replaced() {
         |x: &str| format!(r#"{{"keys":[{{"kty":"OKP","crv":"Ed25519","x":"{}"}}]}}"#, x.repeat(43));
     let policy = format!("[[issuers]]\nname = 'login'\naudience = 'q'\nkeys = '{}'", keys("A"));
     for (name, text) in [("secret", &secret), ("policy", &policy), ("keys", &keys("E"))] {
-        fs::write(folder.path().join(name), text).unwrap();
+        fs::write(dir.path().join(name), text).unwrap();
     }
     let flags = format!(
         "--solo --data-dir data --listen {address} --secret-file secret --policy-file policy"
     );
-    let member = start(&mut serve(&folder, &flags));
+    let member = start(&mut serve(&dir, &flags));
     let ask = |secret: &str, line: &str| {
         let mut command = quorate(&["--timeout", "30s", "--endpoints", &address]);
-        run(command.args(line.split(' ')).env("QUORATE_SECRET", secret).current_dir(&folder))
+        run(command.args(line.split(' ')).env("QUORATE_SECRET", secret).current_dir(&dir))
     };
     wait_for("the policy", || ask(&secret, "auth export").stdout.contains("AAA").then_some(()));
     for has_changed in [true, false] {
@@ -194,7 +194,7 @@ fn a_member_starts_with_a_new_secret_and_a_policy_whose_keys_can_be_replaced() {
 
 #[test]
 fn a_syntax_error_names_its_line() {
-    let folder = tempdir().unwrap();
+    let dir = tempdir().unwrap();
     for (text, words) in [
         ("// first\n{\"solo\":true}", "at line 1 column 1"),
         ("# first\n{\"solo\":true}", "at line 1 column 1"),
@@ -202,9 +202,9 @@ fn a_syntax_error_names_its_line() {
         ("solo = true\ndata_dir =\u{a0}\"b\"", "line 2 is not TOML"),
         ("data_dir = “b”", "line 1 is not TOML"),
     ] {
-        fs::write(folder.path().join("file"), text).unwrap();
+        fs::write(dir.path().join("file"), text).unwrap();
         for flags in ["--config file", "--solo --data-dir a --policy-file file"] {
-            run(&mut serve(&folder, flags)).exits(2, words);
+            run(&mut serve(&dir, flags)).exits(2, words);
         }
     }
 }

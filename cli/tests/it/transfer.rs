@@ -166,7 +166,7 @@ fn a_backup_passes_through_a_pipe() {
     let backup = piped.stdout;
     let inspected = run_with_input(&mut command(&group, "inspect - --json"), &backup).ok();
     assert_eq!(inspected.json()["keys"], 1);
-    let restore = |folder, bytes| run_with_input(&mut command(&group, folder), bytes);
+    let restore = |dir, bytes| run_with_input(&mut command(&group, dir), bytes);
     assert_ne!(restore("restore - @cut", &backup[..backup.len() - 1]).code, Some(0));
     restore("restore - @whole", &backup).ok();
     ask(&group, "backup - --json").exits(2, "");

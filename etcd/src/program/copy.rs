@@ -84,12 +84,12 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let (login, is_without_auth) = (source::credentials(flags)?, flags.switch("without-auth")?);
     let mut etcd = source::connect(flags, &url).await?;
     let authentication = source::log_in(&mut etcd, login.as_ref()).await?;
-    // Beside the result, because the folder for temporary files may be too small.
-    let mut folder = tempfile::Builder::new();
-    folder.prefix(".quorate-copy-").permissions(PermissionsExt::from_mode(0o700));
-    let folder = folder.tempdir_in(parent).map_err(unwritable)?;
-    let file = tempfile::NamedTempFile::new_in(folder.path()).map_err(unwritable)?;
-    let builder = Node::builder(folder.path().join("data")).quota(u64::MAX).keep_revisions(1);
+    // Beside the result, because the directory for temporary files may be too small.
+    let mut dir = tempfile::Builder::new();
+    dir.prefix(".quorate-copy-").permissions(PermissionsExt::from_mode(0o700));
+    let dir = dir.tempdir_in(parent).map_err(unwritable)?;
+    let file = tempfile::NamedTempFile::new_in(dir.path()).map_err(unwritable)?;
+    let builder = Node::builder(dir.path().join("data")).quota(u64::MAX).keep_revisions(1);
     // quorate-etcd reads no clock, so the backup itself has to be above the revisions of etcd.
     let first_page: RangeResponse = ask(&etcd, RANGE, all_keys()).await?;
     let revision = first_page.header.map_or(0, |header| header.revision);

@@ -252,7 +252,7 @@ impl Flags {
         Ok(flags)
     }
 
-    /// `docker --env-file` keeps quotes. In a folder or a name, they would begin an empty member.
+    /// `docker --env-file` keeps quotes. In a directory or a name, they would begin an empty member.
     fn check_quotes(&self) -> Result<(), Failure> {
         for (name, ..) in MEMBER {
             if self.text(name).is_some_and(|value| value.starts_with(['"', '\''])) {
@@ -262,7 +262,7 @@ impl Flags {
         Ok(())
     }
 
-    /// A pasted path can have such a character. It names another folder, in which a member would
+    /// A pasted path can have such a character. It names another directory, in which a member would
     /// begin empty.
     fn check_invisible(&self) -> Result<(), Failure> {
         let Some(path) = self.text("data-dir") else { return Ok(()) };

@@ -64,7 +64,7 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let builder = builder.revisions_without_clock();
     client_urls.extend(Url::list(flags, "listen-client-http-urls")?);
     check_certificates_apply(flags, &client_urls, &peer_url)?;
-    // Check the ports and certificates first, so that a wrong flag leaves no data folder behind.
+    // Check the ports and certificates first, so that a wrong flag leaves no data directory behind.
     let allows_plaintext = flags.switch("plaintext")?;
     let clients = bind(flags, &client_urls, allows_plaintext).await?;
     let probes = bind(flags, &Url::list(flags, "listen-metrics-urls")?, true).await?;

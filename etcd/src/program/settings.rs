@@ -151,7 +151,7 @@ impl NodeSettings {
     }
 }
 
-/// A builder with the folders and names. They pass through [`NodeOptions`], which refuses a comment or a variable that was
+/// A builder with the directories and names. They pass through [`NodeOptions`], which refuses a comment or a variable that was
 /// left in one of them. `seeds` are the members of a group that the node joins.
 fn named_builder(
     flags: &Flags,
@@ -179,7 +179,7 @@ fn named_builder(
     })
 }
 
-/// Fails for a new member whose name or folder YAML changes. A member that has stored its data
+/// Fails for a new member whose name or directory YAML changes. A member that has stored its data
 /// under the changed name has to open it, so it only logs the error.
 fn check_first_start(flags: &Flags, has_data: bool) -> Result<(), Failure> {
     if !flags.refused_if_new.is_empty() && !has_data {

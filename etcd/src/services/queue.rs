@@ -176,8 +176,8 @@ mod tests {
     /// A client has sent `Lock` twice with one lease. The call that has written last fails, and the other one gets the lock.
     #[tokio::test]
     async fn a_failed_call_does_not_release_the_lock_that_its_twin_holds() {
-        let folder = tempfile::tempdir().unwrap();
-        let node = quorate::Node::builder(folder.path()).solo().await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let node = quorate::Node::builder(dir.path()).solo().await.unwrap();
         let client = node.client();
         let join = async |lease| add(&client, b"lock", lease, Bytes::new()).await.unwrap().0;
         let (holder, earlier) = (join(0).await, join(0).await);

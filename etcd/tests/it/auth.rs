@@ -289,7 +289,7 @@ async fn protect_with_etcdctl(url: &str) {
 #[needs(etcdctl)]
 #[tokio::test]
 async fn a_token_works_after_a_restart_and_no_secret_is_logged_or_stored() {
-    let (folder, ports) = (tempfile::tempdir().unwrap(), (free_port(), free_port()));
+    let (dir, ports) = (tempfile::tempdir().unwrap(), (free_port(), free_port()));
     let flags = [
         "--log-level=debug",
         "--auth-token-ttl=777",
@@ -297,7 +297,7 @@ async fn a_token_works_after_a_restart_and_no_secret_is_logged_or_stored() {
         "--bcrypt-cost=4",
     ]
     .map(str::to_owned);
-    let mut member = Process::start(PROGRAM, folder.path(), "a", ports, &flags);
+    let mut member = Process::start(PROGRAM, dir.path(), "a", ports, &flags);
     member.ready().await;
     let native = quorate::Client::builder()
         .endpoints([format!("127.0.0.1:{}", ports.1)])
@@ -325,13 +325,13 @@ async fn a_token_works_after_a_restart_and_no_secret_is_logged_or_stored() {
     assert!(log.contains("signs no JSON Web Tokens") && log.contains("Argon2id"), "{log}");
     seen += &log;
     let mut grep = std::process::Command::new("grep");
-    grep.args(["-rF", "-e", "'s secret", "-e", &answer.token]).arg(folder.path().join("a.etcd"));
+    grep.args(["-rF", "-e", "'s secret", "-e", &answer.token]).arg(dir.path().join("a.etcd"));
     assert_eq!(grep.status().unwrap().code(), Some(1));
     for secret in ["'s secret", "wrong secret", "4711471147", &answer.token] {
         assert!(!seen.contains(secret), "{secret} in {seen}");
     }
 
-    let member = Process::start(PROGRAM, folder.path(), "a", ports, &[]);
+    let member = Process::start(PROGRAM, dir.path(), "a", ports, &[]);
     member.ready().await;
     let app = Etcd::connect(member.port).await.with_token(&answer.token);
     app.set("app/k", "v").await;
@@ -341,13 +341,13 @@ async fn a_token_works_after_a_restart_and_no_secret_is_logged_or_stored() {
 #[needs(etcd, etcdctl)]
 #[tokio::test]
 async fn the_copy_of_a_protected_etcd_is_protected_and_has_its_users_and_roles() {
-    let folder = tempfile::tempdir().unwrap();
-    let source = Process::etcd(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let source = Process::etcd(dir.path()).await;
     protect_with_etcdctl(&source.url()).await;
-    std::fs::write(folder.path().join("password"), "\u{feff}root's secret\r\n").unwrap();
+    std::fs::write(dir.path().join("password"), "\u{feff}root's secret\r\n").unwrap();
     let copy = async |flags: &[&str]| {
         let mut command = tokio::process::Command::new(PROGRAM);
-        command.current_dir(folder.path()).env("ETCDCTL_PASSWORD", "app's secret");
+        command.current_dir(dir.path()).env("ETCDCTL_PASSWORD", "app's secret");
         command
             .args(["copy", "--from", &source.url(), "--to", "copy"])
             .args(flags)
@@ -370,8 +370,8 @@ async fn the_copy_of_a_protected_etcd_is_protected_and_has_its_users_and_roles()
         "{said}"
     );
 
-    Backup::restore(folder.path().join("copy"), folder.path().join("new.etcd")).await.unwrap();
-    let new = Process::alone(PROGRAM, folder.path(), "new").await;
+    Backup::restore(dir.path().join("copy"), dir.path().join("new.etcd")).await.unwrap();
+    let new = Process::alone(PROGRAM, dir.path(), "new").await;
     let etcd = Etcd::connect(new.port).await;
     fails(etcd.put(put("app/k")).await, NO_USER);
     let password =

@@ -161,10 +161,10 @@ async fn a_client_that_vanishes_leaves_no_watch_and_no_place_in_a_queue() {
 #[needs(etcd, etcdctl)]
 #[tokio::test]
 async fn a_snapshot_of_etcd_is_refused_with_the_way_to_move_its_keys() {
-    let folder = tempfile::tempdir().unwrap();
-    let (etcd, file) = (Process::etcd(folder.path()).await, folder.path().join("etcd.db"));
+    let dir = tempfile::tempdir().unwrap();
+    let (etcd, file) = (Process::etcd(dir.path()).await, dir.path().join("etcd.db"));
     succeeded(etcdctl(&etcd.url(), &["snapshot", "save", file.to_str().unwrap()]).await);
-    let restored = quorate::admin::Backup::restore(&file, folder.path().join("restored")).await;
+    let restored = quorate::admin::Backup::restore(&file, dir.path().join("restored")).await;
     for error in [restored.unwrap_err(), quorate::admin::Backup::inspect(&file).await.unwrap_err()]
     {
         assert!(error.to_string().contains("quorate-etcd copy --from"), "{error}");

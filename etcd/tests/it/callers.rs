@@ -94,12 +94,12 @@ async fn over_json(port: u16, token: &str, path: &str, json: &str) -> String {
 async fn group() -> Vec<Embedded> {
     let addresses = [0; 3].map(|_| format!("127.0.0.1:{}", free_port()));
     let member = async |address: &String| {
-        let folder = tempfile::tempdir().unwrap();
-        let builder = Node::builder(folder.path()).heartbeat(Duration::from_millis(300));
+        let dir = tempfile::tempdir().unwrap();
+        let builder = Node::builder(dir.path()).heartbeat(Duration::from_millis(300));
         // The compaction among the calls names a fixed revision.
         let node =
             builder.revisions_without_clock().listen(address).form(addresses.clone()).await?;
-        Ok::<_, quorate::Error>(Embedded::serve(node, folder).await)
+        Ok::<_, quorate::Error>(Embedded::serve(node, dir).await)
     };
     let mut members = try_join_all(addresses.iter().map(member)).await.unwrap();
     let role = AccessRole::new("able").allow(Permission::read_write(KeyRange::prefix("k/")));

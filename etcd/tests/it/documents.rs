@@ -50,12 +50,12 @@ fn blocks() -> Vec<Vec<Step>> {
 
 /// Runs the steps in one shell, and ends all processes that it has started.
 fn run(steps: &[Step]) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let commands = steps.iter().map(|step| format!("echo '{MARK}'\n{}\n", step.command));
     let script = format!("exec > output 2>&1\n{}", commands.collect::<String>());
     let programs = Path::new(PROGRAM).parent().unwrap().display();
     let mut shell = Command::new("timeout");
-    shell.args(["300", "bash", "-c", &script]).current_dir(folder.path()).process_group(0);
+    shell.args(["300", "bash", "-c", &script]).current_dir(dir.path()).process_group(0);
     shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()));
     // A busy machine must not run into the timeouts of etcdctl.
     let mut shell = shell
@@ -69,7 +69,7 @@ fn run(steps: &[Step]) {
         rustix::process::Signal::KILL,
     );
     let all =
-        String::from_utf8_lossy(&std::fs::read(folder.path().join("output")).unwrap()).into_owned();
+        String::from_utf8_lossy(&std::fs::read(dir.path().join("output")).unwrap()).into_owned();
     let outputs: Vec<&str> = all.split(MARK).skip(1).collect();
     assert_eq!(outputs.len(), steps.len(), "{all}");
     for (step, output) in steps.iter().zip(outputs) {

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 /// The name of each input begins with the number that `target` returns for it.
-fn replay(folder: &str, target: fn(&[u8]) -> usize) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus").join(folder);
-    for file in folder.read_dir().unwrap().map(Result::unwrap) {
+fn replay(dir: &str, target: fn(&[u8]) -> usize) {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus").join(dir);
+    for file in dir.read_dir().unwrap().map(Result::unwrap) {
         let (name, input) = (file.file_name(), std::fs::read(file.path()).unwrap());
         let found = target(&input);
         assert!(name.to_str().unwrap().starts_with(&format!("{found}-")), "{name:?}: {found}");

@@ -24,8 +24,8 @@ async fn post(port: u16, path: &str, body: &str) -> (u16, Value) {
 #[needs(etcd)]
 #[tokio::test]
 async fn the_gateway_answers_as_that_of_etcd() {
-    let folder = tempfile::tempdir().unwrap();
-    let (etcd, ours) = tokio::join!(Process::etcd(folder.path()), Embedded::start());
+    let dir = tempfile::tempdir().unwrap();
+    let (etcd, ours) = tokio::join!(Process::etcd(dir.path()), Embedded::start());
     let txn = r#"{"compare": [{"key": "YQ==", "target": "CREATE", "createRevision": "2", "result": 0}],
         "success": [{"requestPut": {"key": "Yg==", "value": "/w==", "lease": 7}}, {"request_range": {"key": "Yg=="}}]}"#;
     for (path, body) in [
@@ -105,10 +105,10 @@ async fn a_bad_request_gets_its_cause_and_changes_nothing() {
 #[needs(etcd, promtool)]
 #[tokio::test]
 async fn the_metrics_have_etcds_names_and_prometheus_reads_them() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let flags = ["--metrics=extensive".to_owned()];
     let etcd =
-        Process::start(&etcd_program(), folder.path(), "etcd", (free_port(), free_port()), &flags);
+        Process::start(&etcd_program(), dir.path(), "etcd", (free_port(), free_port()), &flags);
     let ((), ours) = tokio::join!(etcd.ready(), Embedded::start());
     Etcd::connect(etcd.port).await.set("k", "v").await;
     ours.client().await.set("k", "v").await;
@@ -127,7 +127,7 @@ async fn the_metrics_have_etcds_names_and_prometheus_reads_them() {
         assert!(ours.metric("process_open_fds").await < ours.metric("process_max_fds").await);
     }
     assert_eq!(ours.metric("etcd_debugging_mvcc_current_revision").await, 2);
-    let file = folder.path().join("metrics");
+    let file = dir.path().join("metrics");
     std::fs::write(&file, page).unwrap();
     let mut promtool = std::process::Command::new("promtool");
     let checked = promtool

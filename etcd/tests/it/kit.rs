@@ -41,29 +41,29 @@ pub struct Embedded {
     pub port: u16,
     pub node: Arc<Node>,
     _server: JoinSet<()>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Embedded {
     /// Starts a group of one.
     pub async fn start() -> Self {
-        let _folder = tempfile::tempdir().unwrap();
-        let builder = Node::builder(_folder.path()).heartbeat(Duration::from_millis(100));
+        let _dir = tempfile::tempdir().unwrap();
+        let builder = Node::builder(_dir.path()).heartbeat(Duration::from_millis(100));
         // The tests compare revisions with those of etcd.
         Self::serve(
             builder.revisions_without_clock().keep_all_history().solo().await.unwrap(),
-            _folder,
+            _dir,
         )
         .await
     }
 
-    pub async fn serve(node: Node, _folder: TempDir) -> Self {
+    pub async fn serve(node: Node, _dir: TempDir) -> Self {
         let node = Arc::new(node);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (port, served, mut _server) =
             (listener.local_addr().unwrap().port(), node.clone(), JoinSet::new());
         _server.spawn(async move { drop(quorate_etcd::serve(&served, listener).await) });
-        Self { port, node, _server, _folder }
+        Self { port, node, _server, _dir }
     }
 
     pub async fn client(&self) -> Etcd {
@@ -97,16 +97,16 @@ impl Process {
     /// Starts a member with the flags that both programs share. `ports` are those for clients and for peers.
     pub fn start(
         program: &str,
-        folder: &Path,
+        dir: &Path,
         name: &str,
         ports: (u16, u16),
         flags: &[String],
     ) -> Self {
         let (client, peer) =
             (format!("http://127.0.0.1:{}", ports.0), format!("http://127.0.0.1:{}", ports.1));
-        let log = folder.join(format!("{name}.log"));
+        let log = dir.join(format!("{name}.log"));
         let mut command = Command::new(program);
-        command.current_dir(folder).args([
+        command.current_dir(dir).args([
             "--name",
             name,
             "--initial-cluster",
@@ -121,17 +121,16 @@ impl Process {
         Self { child: ChildProcess::with_log(&mut command, &log), port: ports.0 }
     }
 
-    pub async fn alone(program: &str, folder: &Path, name: &str) -> Self {
-        let process = Self::start(program, folder, name, (free_port(), free_port()), &[]);
+    pub async fn alone(program: &str, dir: &Path, name: &str) -> Self {
+        let process = Self::start(program, dir, name, (free_port(), free_port()), &[]);
         process.ready().await;
         process
     }
 
     /// Starts etcd. It hashes passwords at the lowest cost.
-    pub async fn etcd(folder: &Path) -> Self {
+    pub async fn etcd(dir: &Path) -> Self {
         let flags = ["--bcrypt-cost=4".to_owned()];
-        let process =
-            Self::start(&etcd_program(), folder, "etcd", (free_port(), free_port()), &flags);
+        let process = Self::start(&etcd_program(), dir, "etcd", (free_port(), free_port()), &flags);
         process.ready().await;
         process
     }

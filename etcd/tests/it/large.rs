@@ -89,13 +89,13 @@ async fn a_client_that_does_not_read_its_ranges_gets_no_further_ones() {
 #[test]
 fn only_a_large_range_leaves_the_executor_of_the_host() {
     static HAS_THREAD: AtomicBool = AtomicBool::new(false);
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let starter = tokio::runtime::Runtime::new().unwrap();
-    let node = starter.block_on(quorate::Node::builder(folder.path()).solo()).unwrap();
+    let node = starter.block_on(quorate::Node::builder(dir.path()).solo()).unwrap();
     let mut host = tokio::runtime::Builder::new_current_thread();
     host.enable_all().on_thread_start(|| HAS_THREAD.store(true, Ordering::SeqCst));
     host.build().unwrap().block_on(async {
-        let server = Embedded::serve(node, folder).await;
+        let server = Embedded::serve(node, dir).await;
         let etcd = server.client().await;
         for (length, is_large) in [(1000, false), (1_000_000, true)] {
             etcd.set("k", vec![1; length]).await;
@@ -107,9 +107,9 @@ fn only_a_large_range_leaves_the_executor_of_the_host() {
 
 #[tokio::test]
 async fn the_answers_of_all_connections_share_a_limited_memory() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let flags = ["--answer-memory-bytes=24000000".to_owned()];
-    let member = Process::start(PROGRAM, folder.path(), "a", (free_port(), free_port()), &flags);
+    let member = Process::start(PROGRAM, dir.path(), "a", (free_port(), free_port()), &flags);
     member.ready().await;
     let etcd = Etcd::connect(member.port).await;
     for key in 0..14 {

@@ -11,8 +11,8 @@ const WATCH: &str = "/grpc.health.v1.Health/Watch";
 #[needs(etcd)]
 #[tokio::test]
 async fn the_health_service_answers_as_that_of_etcd_and_needs_no_login() {
-    let folder = tempfile::tempdir().unwrap();
-    let (etcd, ours) = tokio::join!(Process::etcd(folder.path()), Embedded::start());
+    let dir = tempfile::tempdir().unwrap();
+    let (etcd, ours) = tokio::join!(Process::etcd(dir.path()), Embedded::start());
     ours.protect(Default::default()).await;
     for port in [etcd.port, ours.port] {
         let client = Etcd::connect(port).await.0;

@@ -60,9 +60,9 @@ async fn a_client_that_never_finishes_its_request_does_not_keep_the_server_runni
 #[needs(etcdctl)]
 #[tokio::test]
 async fn a_replica_serves_from_when_it_is_a_member_and_adds_no_member() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let address = quorate_test_kit::free_address();
-    let builder = quorate::Node::builder(folder.path()).listen(&address).group_name("test");
+    let builder = quorate::Node::builder(dir.path()).listen(&address).group_name("test");
     let replica = builder.open_replica(quorate::Autopilot::dns(address, 1)).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();

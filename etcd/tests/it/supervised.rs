@@ -5,8 +5,8 @@ use quorate_etcd::messages::PutRequest;
 
 #[tokio::test]
 async fn at_sigterm_each_write_that_is_applied_is_answered() {
-    let (folder, ports) = (tempfile::tempdir().unwrap(), (free_port(), free_port()));
-    let start = || Process::start(PROGRAM, folder.path(), "a", ports, &[]);
+    let (dir, ports) = (tempfile::tempdir().unwrap(), (free_port(), free_port()));
+    let start = || Process::start(PROGRAM, dir.path(), "a", ports, &[]);
     let mut member = start();
     member.ready().await;
     let etcd = Etcd::connect(member.port).await;
@@ -31,12 +31,12 @@ async fn at_sigterm_each_write_that_is_applied_is_answered() {
 
 #[tokio::test]
 async fn the_metrics_show_the_disk_and_the_peers() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [a, b] = [0; 2].map(|_| (free_port(), free_port()));
     let flags =
         [format!("--initial-cluster=a=http://127.0.0.1:{},b=http://127.0.0.1:{}", a.1, b.1)];
     let [left, other] = [("a", a), ("b", b)]
-        .map(|(name, ports)| Process::start(PROGRAM, folder.path(), name, ports, &flags));
+        .map(|(name, ports)| Process::start(PROGRAM, dir.path(), name, ports, &flags));
     left.ready().await;
     other.ready().await;
     let page = async |port| http(port, "GET /metrics", "").await.1;

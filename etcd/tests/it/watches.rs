@@ -99,14 +99,14 @@ async fn a_large_revision_comes_in_fragments_if_the_client_asks_for_them() {
 
 #[tokio::test]
 async fn without_a_majority_streams_that_require_a_leader_end_and_the_others_lose_nothing() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let ports = [0; 2].map(|_| (free_port(), free_port()));
     let cluster = [format!(
         "--initial-cluster=a=http://127.0.0.1:{},b=http://127.0.0.1:{}",
         ports[0].1, ports[1].1
     )];
     let start = |index: usize| {
-        Process::start(PROGRAM, folder.path(), ["a", "b"][index], ports[index], &cluster)
+        Process::start(PROGRAM, dir.path(), ["a", "b"][index], ports[index], &cluster)
     };
     let (left, other) = (start(0), start(1));
     left.ready().await;

@@ -1,6 +1,6 @@
 //! gRPC requests that are balanced over the instances of a service.
 //!
-//! `cargo run -p quorate-example-balance` starts a group with one member in a temporary folder, three instances of a
+//! `cargo run -p quorate-example-balance` starts a group with one member in a temporary directory, three instances of a
 //! greeter, and a caller whose channel uses the instances that it discovers.
 //!
 //! ```text
@@ -30,8 +30,8 @@ type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Resu
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    let dir = tempfile::tempdir()?;
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").solo().await?;
     // The instances are remote clients. Sessions of the node's own clients would end with its shutdown below.
     let remote = Client::connect([node.local_address().ok_or("it listens")?.to_string()]).await?;
     let mut instances = Vec::new();

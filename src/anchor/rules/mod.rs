@@ -110,13 +110,13 @@ pub(crate) struct AnchorRules {
     is_adopting: bool,
     /// Rule 17: the latest time at which a permit from another timeline can end.
     rivals_permit_ends: Option<Instant>,
-    /// Whether the replica's folder shows that the anchor has had data of its group.
+    /// Whether the replica's directory shows that the anchor has had data of its group.
     pub(crate) has_had_data: bool,
-    /// Whether that folder has the retired files of a member.
+    /// Whether that directory has the retired files of a member.
     pub(crate) has_retired_files: bool,
     nonces: Vec<u64>,
     joiners: Joiners,
-    /// Set if the folder of the replica's present member was put back to an older state.
+    /// Set if the directory of the replica's present member was put back to an older state.
     pub(crate) missing_data: Option<MissingData>,
 }
 
@@ -205,9 +205,9 @@ pub(crate) enum ClaimSource {
 pub(crate) struct Claimant {
     pub(crate) reason: ClaimReason,
     pub(crate) address: String,
-    /// `None` if its source is empty or a restored folder.
+    /// `None` if its source is empty or a restored directory.
     pub(crate) data: Option<ClaimedData>,
-    /// Set if its source is a restored folder.
+    /// Set if its source is a restored directory.
     pub(crate) restored: Option<EarlierRevisions>,
     /// The wall clock, in microseconds since 1970.
     pub(crate) clock: u64,

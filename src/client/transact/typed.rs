@@ -18,8 +18,8 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let accounts = client.map::<u64>("accounts/");
     /// accounts.put("ann", &100).await?;

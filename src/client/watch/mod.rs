@@ -51,8 +51,8 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// use quorate::KeyRange;
     ///
@@ -77,8 +77,8 @@ impl Client {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// client.put("jobs/1", "sweep").await?;
 /// let page = client.range("jobs/".."jobs0").await?;
@@ -217,8 +217,8 @@ fn by_revision(mut entries: Vec<KeyValue>) -> VecDeque<Changes> {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// use quorate::{Event, KeyRange};
 ///
@@ -278,8 +278,8 @@ impl Watch {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let mut watch = client.watch("jobs/".."jobs0").await?;
     /// client.put("jobs/1", "sweep").await?;
@@ -311,8 +311,8 @@ impl Watch {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let watch = client.watch("quiet").await?;
     /// let written = client.put("another key", "v").await?;

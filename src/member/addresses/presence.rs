@@ -80,7 +80,7 @@ impl LocalMember {
         others.map(|(_, peer)| self.addresses.of(peer)).filter(|it| !it.is_empty()).collect()
     }
 
-    /// Answers `Locate`, without an instruction. Fails if the caller runs on a copy of another member's folder.
+    /// Answers `Locate`, without an instruction. Fails if the caller runs on a copy of another member's directory.
     pub(crate) fn locate<'a>(
         &'a self,
         caller: &'a Presence,
@@ -127,7 +127,7 @@ impl LocalMember {
         (!known.is_empty() && !address::is_same(&known, &node.address)).then_some(known)
     }
 
-    /// Fails if `caller` has this member's own folder, or if another process with the caller's folder answers at the
+    /// Fails if `caller` has this member's own directory, or if another process with the caller's directory answers at the
     /// caller's previous address.
     async fn check_not_copied(&self, caller: &Presence) -> Result<(), Error> {
         check_not_twins(caller, &self.presence())?;
@@ -141,9 +141,9 @@ impl LocalMember {
     }
 }
 
-/// Fails if `new` and `running` are two processes with the same data folder.
+/// Fails if `new` and `running` are two processes with the same data directory.
 fn check_not_twins(new: &Presence, running: &Presence) -> Result<(), Error> {
-    if bug(Bug::CopiedFolderIsAccepted) {
+    if bug(Bug::CopiedDirectoryIsAccepted) {
         return Ok(());
     }
     let is_copy = new.incarnation == running.incarnation && new.process != running.process;

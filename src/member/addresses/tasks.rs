@@ -40,7 +40,7 @@ impl Announcer {
     /// Checks a member that may have moved, before it votes or asks for votes.
     ///
     /// # Errors
-    /// If the folder is a copy of the folder of a running member, or if the seeds belong to another group.
+    /// If the directory is a copy of the directory of a running member, or if the seeds belong to another group.
     pub(crate) fn check_start(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             // A replica that listens on all addresses does not know its own yet, so it may have
@@ -104,7 +104,7 @@ impl Announcer {
     }
 
     /// Sends this member's presence to all known addresses, including its own previous one. Fails if a member answers
-    /// that this member runs on a copied folder.
+    /// that this member runs on a copied directory.
     async fn announce(&mut self) -> Result<Vec<Asked>, Error> {
         let (local, presence) = (&self.local, self.local.presence());
         let members = local.membership();

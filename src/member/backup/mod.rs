@@ -2,8 +2,8 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`running_member`] | makes a backup of a running member, and restores a backup into the folder of a new member |
-//! | [`stopped_member`] | makes a backup from the folder of a stopped member |
+//! | [`running_member`] | makes a backup of a running member, and restores a backup into the directory of a new member |
+//! | [`stopped_member`] | makes a backup from the directory of a stopped member |
 //! | [`client_backups`] | keeps a backup between the requests of a client that fetches its chunks |
 
 pub(super) mod client_backups;

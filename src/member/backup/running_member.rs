@@ -1,24 +1,25 @@
-//! Backup files: writes one from a running member, and restores one into the folder of a new member.
+//! Backup files: writes one from a running member, and restores one into the directory of a new member.
 //!
 //! ```text
 //! member: flush ─▶ view ─▶ BackupReader ─▶ chunks ····▶ the client              on a thread for blocking work
 //!
 //! file ─▶ BackupVerifier ─▶ its metadata                                        on the caller's thread
-//!      └▶ Restorer ────────▶ folder/state-000002, CURRENT                       under the lock of the folder
+//!      └▶ Restorer ────────▶ directory/state-000002, CURRENT                    under the lock of the directory
 //! ```
 //!
-//! A restore runs offline, in the folder of each founding member of the new group: see `DESIGN.md`. `inspect` and
+//! A restore runs offline, in the directory of each founding member of the new group: see `DESIGN.md`. `inspect` and
 //! `restore` need no async runtime. They do blocking disk I/O, and the caller passes a callback that can cancel them.
 //!
-//! Invariant: a cancelled restore leaves the folder empty or recognizably incomplete. A node refuses to open an
-//! incomplete folder, but the restore can be repeated in it.
+//! Invariant: a cancelled restore leaves the directory empty or recognizably incomplete. A node refuses to open an
+//! incomplete directory, but the restore can be repeated in it.
 
 use crate::api::founding::{LeaseDeadlines, REVISION_GAP};
 use crate::error::{Error, Fault, Reason};
-use crate::lmdb::FolderLock;
+use crate::lmdb::DirectoryLock;
 use crate::member::local_member::LocalMember;
 use crate::mvcc::{
-    BackupOrigin, BackupReader, BackupVerifier, Generations, RestoreFolder, RestoredState, Restorer,
+    BackupOrigin, BackupReader, BackupVerifier, Generations, RestoreDirectory, RestoredState,
+    Restorer,
 };
 use crate::raft::state::running_backups::Reading;
 use crate::types::{BackupInfo, Restored};
@@ -91,9 +92,9 @@ pub(crate) enum Piece {
     End(BackupInfo),
 }
 
-/// Fails if a restore into `folder` was begun but not completed.
-pub(crate) fn check_restored(folder: &Path) -> Result<(), Error> {
-    Ok(Generations::check_restored(folder)?)
+/// Fails if a restore into `dir` was begun but not completed.
+pub(crate) fn check_restored(dir: &Path) -> Result<(), Error> {
+    Ok(Generations::check_restored(dir)?)
 }
 
 /// Verifies a backup and returns its metadata. Blocks, and ends early when `go_on` returns false.
@@ -113,17 +114,17 @@ pub(crate) struct RestoreOptions {
     pub(crate) deadlines: LeaseDeadlines,
 }
 
-/// Restores a backup into a folder. Blocks, and ends early when `go_on` returns false.
+/// Restores a backup into a directory. Blocks, and ends early when `go_on` returns false.
 pub(crate) fn restore(
     path: &Path,
-    folder: &Path,
+    dir: &Path,
     options: RestoreOptions,
     map_bytes: usize,
     go_on: &dyn Fn() -> bool,
 ) -> Result<Restored, Error> {
     let file = open(path)?;
-    let _lock = FolderLock::take(folder)?;
-    let restoring = RestoreFolder::begin(folder)?;
+    let _lock = DirectoryLock::take(dir)?;
+    let restoring = RestoreDirectory::begin(dir)?;
     let state = restoring.state();
     let restorer = Restorer::new(&state, map_bytes, options.gap.unwrap_or(REVISION_GAP));
     let loaded = restorer.and_then(|restorer| {

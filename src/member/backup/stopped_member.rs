@@ -1,4 +1,4 @@
-//! Makes a backup from the folder of a stopped member. This is for a group that has lost its majority.
+//! Makes a backup from the directory of a stopped member. This is for a group that has lost its majority.
 //!
 //! The state's LMDB tables lack the last log entries: those that were applied but not flushed, and those that the
 //! member did not know to be committed. The backup needs them all, because a leader may have acknowledged them to
@@ -15,7 +15,7 @@
 //!   entries, and a state that had applied them would diverge from the group's state.
 //! - The draft never becomes the member's state. It is deleted after the backup, or, after a crash, when the member
 //!   next starts.
-//! - Nothing is created in a folder that lacks the log or the state.
+//! - Nothing is created in a directory that lacks the log or the state.
 //! - All functions block, and need no runtime.
 
 use crate::api::founding::Tail;
@@ -23,12 +23,12 @@ use crate::api::founding::is_needed;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
-use crate::lmdb::{FolderLock, MAP_STEP};
+use crate::lmdb::{DirectoryLock, MAP_STEP};
 use crate::mvcc::{
     BackupOrigin, BackupReader, Core, Generations, LogPosition, RecentFlushes, Store, View,
 };
 use crate::raft::config::Retention;
-use crate::raft::folders::{MemberFolders, refusal};
+use crate::raft::directories::{MemberDirectories, refusal};
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::identity::{Base, Records};
 use crate::raft::log::LogStore;
@@ -49,7 +49,7 @@ use std::time::Duration;
 const FLUSH_BYTES: usize = 16 << 20;
 /// The timeout for closing the log or the tables. Closing waits until nothing else uses them, and nothing should.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
-/// The number of attempts to lock a folder, and the pause between attempts. Retries are needed because the threads of a
+/// The number of attempts to lock a directory, and the pause between attempts. Retries are needed because the threads of a
 /// node that has just stopped may still hold the lock.
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
@@ -57,35 +57,35 @@ const LOCK_PAUSE: Duration = Duration::from_millis(5);
 /// The log and the state's LMDB tables of a stopped member, opened for a backup.
 #[derive(Debug)]
 pub(crate) struct StoppedMember {
-    folder: PathBuf,
+    dir: PathBuf,
     generations: Generations,
     store: Store,
-    /// The log holds the locks of the data folder and the log folder until it is closed.
+    /// The log holds the locks of the data directory and the log directory until it is closed.
     log: LogStore,
     map_bytes: usize,
 }
 
 impl StoppedMember {
-    /// Locks and opens the folders. `map_bytes` is the least address space to reserve for the tables.
+    /// Locks and opens the directories. `map_bytes` is the least address space to reserve for the tables.
     pub(crate) fn open(
-        folder: &Path,
+        dir: &Path,
         log_dir: Option<&Path>,
         map_bytes: usize,
     ) -> Result<Self, Fault> {
-        let folders = MemberFolders::new(folder, log_dir)?;
-        // Check that the folder holds a member before locking it, because locking would create a missing folder and a
+        let dirs = MemberDirectories::new(dir, log_dir)?;
+        // Check that the directory holds a member before locking it, because locking would create a missing directory and a
         // lock file. Check again under the locks, when nothing can change.
-        find_files(folder, &folders)?;
-        let locks = (lock(folder)?, folders.log_dir().map(lock).transpose()?);
-        let files = find_files(folder, &folders)?;
-        if Generations::untrusted(folder)?.is_some() {
+        find_files(dir, &dirs)?;
+        let locks = (lock(dir)?, dirs.log_dir().map(lock).transpose()?);
+        let files = find_files(dir, &dirs)?;
+        if Generations::untrusted(dir)?.is_some() {
             return Err(Fault::corrupt(format!(
                 "{} has the mark UNTRUSTED, because its state is damaged or differs from the group's: use the directory of \
                  another member, or a backup",
-                folder.display()
+                dir.display()
             )));
         }
-        let generations = Generations::open(folder)?;
+        let generations = Generations::open(dir)?;
         let store = Store::open(&generations.current(), map_bytes)?;
         // Reserve at least twice the size of the member's file for the draft, which starts as a copy of it and grows.
         // The given `map_bytes` may be less than the member was configured with.
@@ -93,10 +93,10 @@ impl StoppedMember {
         let map_bytes = usize::try_from(needed).map_or(map_bytes, |needed| needed.max(map_bytes));
         let log = LogStore::open(&files, Retention::default().segment_bytes())?;
         log.hold(Arc::new(locks))?;
-        Ok(Self { folder: folder.to_owned(), generations, store, log, map_bytes })
+        Ok(Self { dir: dir.to_owned(), generations, store, log, map_bytes })
     }
 
-    /// Passes the backup to `send` in pieces of about `chunk_bytes`, and releases the folders. Ends early when `go_on`
+    /// Passes the backup to `send` in pieces of about `chunk_bytes`, and releases the directories. Ends early when `go_on`
     /// or `send` returns false.
     pub(crate) fn back_up(
         self,
@@ -109,7 +109,7 @@ impl StoppedMember {
         })
     }
 
-    /// Gives `work` the state after the log, as far as `tail` allows, and releases the folders.
+    /// Gives `work` the state after the log, as far as `tail` allows, and releases the directories.
     pub(crate) fn read<T>(
         self,
         tail: Tail,
@@ -148,16 +148,16 @@ impl StoppedMember {
     /// The id and name of the member's group, for the backup's metadata. Fails if the member has never received the
     /// group's data.
     fn origin(&self) -> Result<BackupOrigin, Fault> {
-        let folder = self.folder.display();
+        let dir = self.dir.display();
         let (view, records) = (self.store.view()?, Records::find(&self.log)?);
         if view.applied().is_some() && self.log.is_pristine() {
             return Err(Fault::corrupt(format!(
-                "{folder} has a state, and has lost the log that led to it: use the directory of another member, or a backup"
+                "{dir} has a state, and has lost the log that led to it: use the directory of another member, or a backup"
             )));
         }
         let empty = || {
             refusal(format!(
-                "{folder} has not received the data of a group yet: use the directory of another member"
+                "{dir} has not received the data of a group yet: use the directory of another member"
             ))
         };
         let records = records.ok_or_else(empty)?;
@@ -187,14 +187,14 @@ impl StoppedMember {
         if start < first || in_log.is_some_and(|id| Some(id) != applied) {
             return Err(Fault::corrupt(format!(
                 "the log of {} does not continue its state at entry {start}: use the directory of another member, or a backup",
-                self.folder.display()
+                self.dir.display()
             )));
         }
         Ok(start..end)
     }
 
     /// Returns tables in which the log is applied: the member's own tables if they lack no entry, and otherwise
-    /// an updated copy in the folder `draft`. `tail` can end the log early. Also returns the
+    /// an updated copy in the directory `draft`. `tail` can end the log early. Also returns the
     /// revision before the first applied entry that was not known to be committed.
     fn with_log(
         &self,
@@ -268,13 +268,11 @@ pub(crate) fn send_backup(
     reader.finish()
 }
 
-/// The folder of the log's files. Fails unless the data folder has a log and a state.
-fn find_files(folder: &Path, folders: &MemberFolders) -> Result<PathBuf, Fault> {
-    let files = folders.existing_files()?;
-    let state = match folder.is_dir() {
-        true => {
-            Generations::check_restored(folder).and_then(|()| Generations::find_current(folder))?
-        }
+/// The directory of the log's files. Fails unless the data directory has a log and a state.
+fn find_files(dir: &Path, dirs: &MemberDirectories) -> Result<PathBuf, Fault> {
+    let files = dirs.existing_files()?;
+    let state = match dir.is_dir() {
+        true => Generations::check_restored(dir).and_then(|()| Generations::find_current(dir))?,
         false => None,
     };
     let why = match (files, state) {
@@ -285,19 +283,19 @@ fn find_files(folder: &Path, folders: &MemberFolders) -> Result<PathBuf, Fault> 
         }
         (None, None) => "name the data directory of a member, which has `raft` and `CURRENT` in it",
     };
-    Err(refusal(format!("{} holds no member: {why}", folder.display())))
+    Err(refusal(format!("{} holds no member: {why}", dir.display())))
 }
 
-fn lock(folder: &Path) -> Result<FolderLock, Fault> {
+fn lock(dir: &Path) -> Result<DirectoryLock, Fault> {
     for _ in 1..LOCK_TRIES {
-        match FolderLock::take(folder) {
+        match DirectoryLock::take(dir) {
             Err(fault) if matches!(fault.reason(), Reason::AlreadyOpen { .. }) => {
                 std::thread::park_timeout(LOCK_PAUSE);
             }
             taken => return taken,
         }
     }
-    FolderLock::take(folder)
+    DirectoryLock::take(dir)
 }
 
 /// The revision and hash of the backup that `view` was restored from, or `None` if it was not restored. Call this only

@@ -34,16 +34,16 @@ impl FirstRevision {
 /// A restored state that may not have the first revision of its group yet.
 #[derive(Debug)]
 pub(crate) struct RestoredBase {
-    /// The state as it is in the folder.
+    /// The state as it is in the directory.
     base: Base,
     state: RestoredState,
     outline: RestoredOutline,
 }
 
 impl RestoredBase {
-    /// The state in the locked folder `data` has to be closed. Blocks.
+    /// The state in the locked directory `data` has to be closed. Blocks.
     pub(crate) fn read(data: &Path, map_bytes: usize, base: Base) -> Result<Self, Fault> {
-        let state = RestoredState::in_folder(data, map_bytes)?;
+        let state = RestoredState::in_directory(data, map_bytes)?;
         Ok(Self { base, outline: state.outline()?, state })
     }
 

@@ -1,8 +1,8 @@
 //! How a node joins an existing group. The node asks its *seeds*, the member addresses that the application has passed.
-//! It identifies itself by its *incarnation*, a random number that is stored in its data folder.
+//! It identifies itself by its *incarnation*, a random number that is stored in its data directory.
 //!
 //! ```text
-//! node with an empty folder            any member                     leader
+//! node with an empty directory         any member                     leader
 //!   draws its incarnation
 //!   join { address, incarnation } ──▶  forwards the request ───────▶  connects to the address
 //!   answers with its incarnation ◀──────────────────────────────────▶ chooses an id, and adds the node as a learner:
@@ -16,7 +16,7 @@
 //!   acknowledged entries.
 //! - If the answer is lost, or the node loses power before it has written its id, the node asks again with the same
 //!   incarnation, and gets the same id.
-//! - A node that has an id does not ask again: its data folder holds its identity.
+//! - A node that has an id does not ask again: its data directory holds its identity.
 
 use crate::api::{Call, Join, Request, Response};
 use crate::codec;

@@ -34,8 +34,8 @@ async fn founder_ids_follow_the_stored_order_even_if_this_version_sorts_differen
     let list = ["B:1", "[0:0:0:0:0:0:0:1]:1", "a:1"];
     let incarnations = [7, 8, 9];
     for (place, own) in list.iter().enumerate() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = LogStore::open(folder.path(), 16 << 20).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let log = LogStore::open(dir.path(), 16 << 20).unwrap();
         let mut records = Records::open(&log).await.unwrap();
         let incarnation =
             |at: usize| if at == place { records.incarnation } else { incarnations[at] };

@@ -1,18 +1,18 @@
 //! Compares the states of the members. Every few seconds each member asks all others for their hash checkpoints (the
 //! hashes of their states at certain log indexes), and checks its own state. A member that differs from a majority
-//! marks its data folder as untrusted.
+//! marks its data directory as untrusted.
 //!
 //! ```text
 //! checkpoints of all members ─▶ judge ─┬─ equal
 //!                                      ├─ another member differs: log a warning
 //!                                      ├─ no majority agrees: log an error, and report it in `Status`
-//!                                      └─ this member differs: mark the folder ─▶ fail ─▶ repair at next start
+//!                                      └─ this member differs: mark the directory ─▶ fail ─▶ repair at next start
 //! ```
 //!
 //! Checksums find bytes that have changed on a disk. The comparison finds rows that were wrong before they got a
 //! checksum: because of a bug in applying entries, a lost write, or faulty memory.
 //!
-//! If a checksum finds damage in the LMDB tables, the member also marks its folder as untrusted, provided that the
+//! If a checksum finds damage in the LMDB tables, the member also marks its directory as untrusted, provided that the
 //! group has another voter to fetch the state from. A damaged log is not repaired: it records this member's own vote
 //! and the entries that it has acknowledged, which no other member can supply.
 //!
@@ -26,7 +26,7 @@
 //!   position all come from the wrong state.
 //!
 //! Invariants
-//! - A member that differs marks its folder before it fails, so that no later start opens the state. If the disk does
+//! - A member that differs marks its directory before it fails, so that no later start opens the state. If the disk does
 //!   not answer, it fails without the mark.
 //! - A member that differs fails like any faulty member: it stops applying entries, refuses reads, and leaves Raft.
 
@@ -157,7 +157,7 @@ fn note_quotas(
     !different.is_empty() && *different != before
 }
 
-/// Marks the folder as untrusted and stops this member.
+/// Marks the directory as untrusted and stops this member.
 async fn isolate(local: &LocalMember, membership: &Membership, reason: Reason) {
     tracing::error!(node = local.identity.node, %reason, "the state of this member differs from the group's");
     // If the disk stalls or fails, the member stops without the mark. The next start will then find the difference
@@ -166,7 +166,7 @@ async fn isolate(local: &LocalMember, membership: &Membership, reason: Reason) {
     local.state.fail(Fault::from_reason(reason));
 }
 
-/// Marks the folder as untrusted if this member has failed because of damaged tables and the group has another voter.
+/// Marks the directory as untrusted if this member has failed because of damaged tables and the group has another voter.
 /// Returns whether the next start will repair the state.
 pub(crate) fn mark_damaged(local: &LocalMember) -> BoxFuture<'_, bool> {
     Box::pin(async move {

@@ -9,7 +9,7 @@
 use crate::error::Fault;
 use crate::lmdb::KnownFile;
 use crate::raft::cadence::Cadence;
-use crate::raft::folders::known_files;
+use crate::raft::directories::known_files;
 use crate::raft::log::LogStore;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// Checks the files every second, and fails the member if one is lost. `log_dir` is the separate log folder, if any.
+/// Checks the files every second, and fails the member if one is lost. `log_dir` is the separate log directory, if any.
 pub(crate) fn watch_files(
     state: Arc<State>,
     log: LogStore,
@@ -33,7 +33,7 @@ pub(crate) fn watch_files(
             return;
         }
         // All calls of the file system run on a blocking thread, because the disk may stall.
-        let data = state.folder().to_owned();
+        let data = state.dir().to_owned();
         let of_log_dir = move || log_dir.map(|log_dir| known_files(&data, &log_dir));
         let Ok(of_log_dir) = run_blocking(of_log_dir).await else { return };
         let list = || {

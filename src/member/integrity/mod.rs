@@ -1,5 +1,5 @@
 //! Integrity: replaces a state that is damaged or differs from the group's. The member marks its
-//! data folder as untrusted and stops. At its next start it fetches the state of another member.
+//! data directory as untrusted and stops. At its next start it fetches the state of another member.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -663,7 +663,7 @@ mod tests {
             heartbeat: Duration::from_millis(200),
         };
         assert_eq!(known(&one, &join("1030:1", 1030)).unwrap(), Some(1030));
-        assert_eq!(known(&one, &join("1030:1", 7)).unwrap(), None, "the folder was wiped");
+        assert_eq!(known(&one, &join("1030:1", 7)).unwrap(), None, "the directory was wiped");
         let copied = known(&one, &join("other:1", 1030)).unwrap_err();
         assert!(matches!(copied.reason(), Reason::BadMembers { .. }));
     }

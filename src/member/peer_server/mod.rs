@@ -75,7 +75,7 @@ impl PeerServer {
         let timing_is_equal =
             (expected.heartbeat_ms, expected.election_min_ms, expected.election_max_ms)
                 == (hello.heartbeat_ms, hello.election_min_ms, hello.election_max_ms);
-        // Look up the caller's incarnation (the random id of its data folder) in the committed membership only. A
+        // Look up the caller's incarnation (the random id of its data directory) in the committed membership only. A
         // deposed leader may have left an uncommitted entry that gives the caller's member id another incarnation. If
         // that entry counted, this member could refuse the current leader, which could then never overwrite the entry.
         let members = self.context.committed();

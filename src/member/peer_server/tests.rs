@@ -35,9 +35,9 @@ fn membership() -> Membership {
 }
 
 /// A member that receives only the messages of the test, with the given rate for sending snapshots.
-async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
-    let log = LogStore::open(&folder.join("raft"), 64 << 20).unwrap();
-    let state = State::open(folder, 64 << 20).unwrap();
+async fn member(dir: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
+    let log = LogStore::open(&dir.join("raft"), 64 << 20).unwrap();
+    let state = State::open(dir, 64 << 20).unwrap();
     let bootstrap =
         BootstrapState::new(Founders::alone("group"), Records::open(&log).await.unwrap());
     let identity = Identity { group: 1, node: 2, incarnation: 1 };
@@ -70,17 +70,17 @@ async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
     RaftMember::start(parts).await.unwrap()
 }
 
-/// Starts a member in a new folder, and creates its fake leader with the given `term`.
+/// Starts a member in a new directory, and creates its fake leader with the given `term`.
 async fn follower(term: u64) -> (TempDir, RaftMember, FakeLeader) {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path(), SNAPSHOT_RATE).await;
+    let dir = tempfile::tempdir().unwrap();
+    let member = member(dir.path(), SNAPSHOT_RATE).await;
     let leader = FakeLeader::of(&member, term);
-    (folder, member, leader)
+    (dir, member, leader)
 }
 
 /// The chunks of a snapshot whose last applied entry is `body`, at `position`.
 fn snapshot(position: LogPosition, body: EntryBody) -> Vec<Bytes> {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
     let flushed = futures::executor::block_on(state.durable_view()).unwrap();
     let mut reader = SnapshotReader::new(flushed);
@@ -186,8 +186,8 @@ fn begin(transfer: u64) -> Bytes {
 
 #[tokio::test]
 async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut draft = State::open_unsynced(folder.path()).draft().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut draft = State::open_unsynced(dir.path()).draft().unwrap();
     let body = EntryBody::Membership(Bytes::from_static(b"of another version"));
     for chunk in snapshot(LogPosition { term: 1, node: 1, index: 1 }, body) {
         draft.push(&chunk).unwrap();
@@ -198,7 +198,7 @@ async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
 
 #[tokio::test]
 async fn a_late_pre_vote_of_the_leader_does_not_end_its_lease() {
-    let (_folder, member, leader) = follower(3).await;
+    let (_dir, member, leader) = follower(3).await;
     let began = Instant::now();
     // With a membership, the member would probe the fake leader, and find it unreachable.
     leader.append(0, 0, None).await;
@@ -212,7 +212,7 @@ async fn a_late_pre_vote_of_the_leader_does_not_end_its_lease() {
 /// A leader that has lost contact with a member can send it such a snapshot.
 #[tokio::test]
 async fn a_snapshot_that_is_behind_the_log_keeps_the_later_entries() {
-    let (_folder, member, leader) = follower(3).await;
+    let (_dir, member, leader) = follower(3).await;
     leader.append(0, 4, None).await;
     assert_eq!(leader.install(2).await, leader.vote());
     assert_eq!(member.context.progress().applied, Some(2));
@@ -224,7 +224,7 @@ async fn a_snapshot_that_is_behind_the_log_keeps_the_later_entries() {
 /// The log id of an entry names the leader that wrote the entry, which need not be the sender of the snapshot.
 #[tokio::test]
 async fn a_snapshot_that_is_behind_the_log_keeps_the_later_entries_of_an_earlier_leader() {
-    let (_folder, member, older) = follower(3).await;
+    let (_dir, member, older) = follower(3).await;
     let leader = older.other(3, 4);
     leader.append_of(&older, 0, 4, None).await;
     assert_eq!(leader.install_of(&older, 2).await, leader.vote());
@@ -239,9 +239,9 @@ async fn a_snapshot_that_is_behind_the_log_keeps_the_later_entries_of_an_earlier
 /// then, so it would never answer if it waited for a log write before the acknowledgement.
 #[tokio::test]
 async fn an_installed_snapshot_that_is_sent_again_after_a_restart_is_acknowledged() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let member = member(folder.path(), SNAPSHOT_RATE).await;
+        let member = member(dir.path(), SNAPSHOT_RATE).await;
         let leader = FakeLeader::of(&member, 3);
         assert_eq!(leader.install(2).await, leader.vote());
         assert_eq!(member.context.progress().applied, Some(2));
@@ -255,12 +255,12 @@ async fn an_installed_snapshot_that_is_sent_again_after_a_restart_is_acknowledge
 /// installation, a loss of power would leave a log that contradicts the state, and the member could not start.
 #[tokio::test]
 async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk() {
-    let (folder, member, deposed) = follower(3).await;
+    let (dir, member, deposed) = follower(3).await;
     deposed.append(0, 6, Some(0)).await;
     let leader = deposed.other(3, 4);
     // Send an empty append, so that the member writes the new leader's vote before the test stalls the disk.
     leader.append(0, 0, None).await;
-    let disk = seam::of(&folder.path().join("raft"));
+    let disk = seam::of(&dir.path().join("raft"));
     disk.set(Disk::Holds);
     let mut install = pin!(leader.install(3));
     let waited = timeout(Duration::from_millis(200), install.as_mut()).await;
@@ -274,7 +274,7 @@ async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk
 /// A failed member must not take part in the comparison of state hashes, nor send its state to repair another member.
 #[tokio::test]
 async fn a_member_serves_its_state_hashes_and_repair_data_only_until_it_fails() {
-    let (_folder, member, leader) = follower(3).await;
+    let (_dir, member, leader) = follower(3).await;
     leader.append(0, 20, Some(19)).await;
     timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
     let said = leader.call(PeerKind::Raft, method::HASH_CHECKPOINTS, Bytes::new()).await;
@@ -327,8 +327,8 @@ async fn a_member_serves_its_state_hashes_and_repair_data_only_until_it_fails() 
 /// Snapshots, and states that are sent to repair another member, count towards the same rate limit.
 #[tokio::test]
 async fn a_state_sent_for_a_repair_shares_the_rate_limit_of_snapshots() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path(), NonZeroU64::new(1 << 20).unwrap()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let member = member(dir.path(), NonZeroU64::new(1 << 20).unwrap()).await;
     let leader = FakeLeader::of(&member, 3);
     leader.append(0, 20, Some(19)).await;
     timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
@@ -346,7 +346,7 @@ async fn a_state_sent_for_a_repair_shares_the_rate_limit_of_snapshots() {
 /// and no hash has a majority, this member's state may be wrong, and a second copy could give it a majority.
 #[tokio::test]
 async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
-    let (_folder, member, leader) = follower(3).await;
+    let (_dir, member, leader) = follower(3).await;
     leader.append(0, 4, Some(3)).await;
     timeout(LONG, member.context.applied(3)).await.expect("it ends in time").unwrap();
     let others = Verdict::Others { index: 3, nodes: [1].into() };
@@ -375,9 +375,9 @@ async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
 
 /// Like `follower`, and also returns the chunks of a snapshot that the leader can send to the member.
 async fn incoming() -> (TempDir, RaftMember, FakeLeader, Vec<Bytes>) {
-    let (folder, member, leader) = follower(1).await;
+    let (dir, member, leader) = follower(1).await;
     let chunks = snapshot(leader.at(5), EntryBody::Membership(membership().to_bytes()));
-    (folder, member, leader, chunks.iter().flat_map(halves).collect())
+    (dir, member, leader, chunks.iter().flat_map(halves).collect())
 }
 
 fn halves(chunk: &Bytes) -> [Bytes; 2] {
@@ -391,7 +391,7 @@ fn chunk(offset: u64, chunk: &Bytes) -> Bytes {
 
 #[tokio::test]
 async fn a_snapshot_receiver_reports_its_offset_and_accepts_only_the_next_chunk() {
-    let (_folder, member, leader, chunks) = incoming().await;
+    let (_dir, member, leader, chunks) = incoming().await;
     assert_eq!(leader.received(7).await, None);
     leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     assert_eq!((leader.received(7).await, leader.received(8).await), (Some(0), None));
@@ -415,7 +415,7 @@ async fn a_snapshot_receiver_reports_its_offset_and_accepts_only_the_next_chunk(
 /// The test drops each call after 0, 1 or 2 polls. The receiver must never report a part of a chunk as received.
 #[tokio::test]
 async fn a_snapshot_chunk_is_written_fully_or_not_at_all_if_its_call_is_dropped() {
-    let (_folder, member, leader, chunks) = incoming().await;
+    let (_dir, member, leader, chunks) = incoming().await;
     leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     let mut offset = 0;
     for (number, bytes) in chunks.iter().enumerate() {
@@ -441,7 +441,7 @@ async fn a_snapshot_chunk_is_written_fully_or_not_at_all_if_its_call_is_dropped(
 /// The validation of a snapshot can take longer than a call's timeout. The sender's repeated call gets the result.
 #[tokio::test]
 async fn snapshot_validation_continues_after_its_call_is_dropped() {
-    let (_folder, member, leader, chunks) = incoming().await;
+    let (_dir, member, leader, chunks) = incoming().await;
     leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     let offset = leader.send_chunks(&chunks).await;
     for _ in 0..3 {
@@ -462,7 +462,7 @@ async fn snapshot_validation_continues_after_its_call_is_dropped() {
 /// An unfinished snapshot must not take disk space for ever if its sender has ended or no longer leads.
 #[tokio::test]
 async fn a_partly_received_snapshot_is_dropped_after_five_idle_minutes() {
-    let (_folder, _member, leader, chunks) = incoming().await;
+    let (_dir, _member, leader, chunks) = incoming().await;
     leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     leader.send_chunks(&chunks[..1]).await;
     let snapshots = &leader.server.snapshots;
@@ -476,7 +476,7 @@ async fn a_partly_received_snapshot_is_dropped_after_five_idle_minutes() {
 
 #[tokio::test]
 async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
-    let (_folder, _member, leader, chunks) = incoming().await;
+    let (_dir, _member, leader, chunks) = incoming().await;
     leader.try_call(method::SNAPSHOT_BEGIN, begin(7)).await.unwrap();
     leader.send_chunks(&chunks[..1]).await;
     leader.try_call(method::SNAPSHOT_BEGIN, begin(8)).await.unwrap();
@@ -502,7 +502,7 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
 /// defragmentation would go on, and the sender would be refused again and again.
 #[tokio::test]
 async fn an_incoming_snapshot_waits_until_a_defragmentation_has_freed_its_disk_space() {
-    let (_folder, member, leader) = follower(1).await;
+    let (_dir, member, leader) = follower(1).await;
     let state = Arc::clone(&member.context.state);
     let copying = state.pretend_to_defragment();
     let disk = |left| Some(crate::lmdb::DiskSpace { all: 1 << 30, left });
@@ -518,7 +518,7 @@ async fn an_incoming_snapshot_waits_until_a_defragmentation_has_freed_its_disk_s
 /// A crashed leader can leave its connections open without answering, so calls to it must end once another leads.
 #[tokio::test(start_paused = true)]
 async fn calls_to_a_replaced_leader_are_abandoned_after_a_heartbeat() {
-    let (_folder, member, _) = follower(1).await;
+    let (_dir, member, _) = follower(1).await;
     let context = &member.context;
     let led_by = |term, leader| LeadershipTerm { term, leader, ..LeadershipTerm::default() };
     let before = led_by(1, Some(1));

@@ -131,13 +131,13 @@ impl DiskSpeed {
 
     /// Returns whether the disk counts as slow. Call this with every heartbeat.
     pub(crate) fn check(&mut self, local: &LocalMember, log: &LogStore) -> bool {
-        let (node, folder) = (local.identity.node, log.folder().display());
+        let (node, dir) = (local.identity.node, log.dir().display());
         let took = log.slowest_flush();
         if took < local.timing.election_max() / 2 {
             let was_slow =
                 self.last.is_some_and(|last| last.elapsed() < tuning().disk_recovered_after);
             if !was_slow && self.slow.ends().is_some() {
-                tracing::warn!(node, %folder, "the disk is fast enough again");
+                tracing::warn!(node, %dir, "the disk is fast enough again");
             }
             return was_slow;
         }
@@ -149,10 +149,10 @@ impl DiskSpeed {
         };
         match self.slow.holds() {
             Some(Due::Begins) => {
-                tracing::warn!(node, %folder, ?took, "the disk is slow to flush the log: {effect}");
+                tracing::warn!(node, %dir, ?took, "the disk is slow to flush the log: {effect}");
             }
             Some(Due::Lasts(lasted)) => {
-                tracing::warn!(node, %folder, ?took, ?lasted, "the disk is still slow to flush the log: {effect}");
+                tracing::warn!(node, %dir, ?took, ?lasted, "the disk is still slow to flush the log: {effect}");
             }
             None => {}
         }

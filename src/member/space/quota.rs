@@ -46,7 +46,7 @@ pub(crate) const RESERVE_MIN: u64 = 96 << 20;
 pub(crate) struct Space {
     pub(crate) local: Arc<LocalMember>,
     pub(crate) quota: Quota,
-    /// The folder of the log, if it is not in the data folder.
+    /// The directory of the log, if it is not in the data directory.
     log_dir: Option<PathBuf>,
     is_disk_short: AtomicBool,
 }
@@ -100,7 +100,7 @@ impl Shortage {
             }
             None => (false, false),
         };
-        // A log in a folder of its own can be on another disk.
+        // A log in a directory of its own can be on another disk.
         let log_disk = space.log_dir.as_deref().and_then(lmdb::disk_space);
         let log = log || log_disk.is_some_and(|disk| disk_shortage(disk, 0, was_short).1);
         Self { rows, tables, log }

@@ -402,9 +402,9 @@ fn a_snapshot_has_the_policy_and_the_tokens_and_a_restore_keeps_only_the_policy(
     lab.by(Caller::Member, add_token(1, ann)).unwrap();
     lab.reopen();
 
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (mut reader, mut loader) =
-        (SnapshotReader::new(lab.view()), SnapshotLoader::new(folder.path(), MAP_BYTES).unwrap());
+        (SnapshotReader::new(lab.view()), SnapshotLoader::new(dir.path(), MAP_BYTES).unwrap());
     while let Some(chunk) = reader.next_chunk(100).unwrap() {
         loader.push(&chunk).unwrap();
     }
@@ -415,7 +415,7 @@ fn a_snapshot_has_the_policy_and_the_tokens_and_a_restore_keeps_only_the_policy(
     );
     assert!(loaded.policy().is_enabled());
 
-    let (_folder, restored) = restore(&backup(lab.view()).0, 1000).unwrap();
+    let (_dir, restored) = restore(&backup(lab.view()).0, 1000).unwrap();
     assert!(Core::new(restored.clone(), 0).unwrap().state_version().tokens().is_empty());
     let view = restored.view().unwrap();
     assert!(view.policy().is_enabled());

@@ -66,16 +66,16 @@ fn inspect(bytes: &[u8], cut: usize) -> Result<BackupInfo, Fault> {
     verifier.info()
 }
 
-fn restore_in(folder: &Path, bytes: &[u8], cut: usize, gap: u64) -> Result<Store, Fault> {
-    let mut restorer = Restorer::new_with(folder, MAP_BYTES, gap, Sync::Never)?;
+fn restore_in(dir: &Path, bytes: &[u8], cut: usize, gap: u64) -> Result<Store, Fault> {
+    let mut restorer = Restorer::new_with(dir, MAP_BYTES, gap, Sync::Never)?;
     bytes.chunks(cut).try_for_each(|chunk| restorer.push(chunk))?;
     restorer.finish().map(|(store, _)| store)
 }
 
 pub(super) fn restore(bytes: &[u8], gap: u64) -> Result<(TempDir, Store), Fault> {
-    let folder = tempfile::tempdir().unwrap();
-    let store = restore_in(folder.path(), bytes, bytes.len(), gap)?;
-    Ok((folder, store))
+    let dir = tempfile::tempdir().unwrap();
+    let store = restore_in(dir.path(), bytes, bytes.len(), gap)?;
+    Ok((dir, store))
 }
 
 /// The byte offset and the message of the error for a damaged backup.
@@ -295,7 +295,7 @@ fn a_restored_state_has_current_keys_and_no_history() {
     let lab = lab();
     let old = lab.view();
     let (bytes, _) = backup(lab.view());
-    let (_folder, store) = restore(&bytes, GAP).unwrap();
+    let (_dir, store) = restore(&bytes, GAP).unwrap();
     let view = store.view().unwrap();
     view.verify().unwrap();
     let revision = old.revision().get() + GAP;
@@ -346,7 +346,7 @@ fn a_restore_sets_the_clock_of_the_leases_back_to_zero() {
     let tick =
         crate::api::LeaseTick { deciding_term: super::kit::TERM, time, grants: 1, deadlines };
     lab.apply(Command::LeaseTick(tick)).unwrap();
-    let (_folder, store) = restore(&backup(lab.view()).0, GAP).unwrap();
+    let (_dir, store) = restore(&backup(lab.view()).0, GAP).unwrap();
     let view = store.view().unwrap();
     view.verify().unwrap();
     assert_eq!(view.lease_time(), crate::mvcc::LeaseTime { grants: 1, ..Default::default() });
@@ -356,8 +356,8 @@ fn a_restore_sets_the_clock_of_the_leases_back_to_zero() {
 #[test]
 fn restoring_a_backup_twice_with_the_same_revision_gap_gives_the_same_hash() {
     let hash = |cut: usize, gap: u64| {
-        let folder = tempfile::tempdir().unwrap();
-        restore_in(folder.path(), whole(), cut, gap).unwrap().view().unwrap().hash()
+        let dir = tempfile::tempdir().unwrap();
+        restore_in(dir.path(), whole(), cut, gap).unwrap().view().unwrap().hash()
     };
     assert_eq!(hash(100, GAP), hash(whole().len(), GAP));
     assert_ne!(hash(1000, GAP), hash(1000, GAP + 1));
@@ -383,7 +383,7 @@ fn apply(store: &Store, index: u64, command: Command) {
 /// the later changes with their previous values.
 #[test]
 fn the_history_of_a_restored_state_begins_with_its_next_write() {
-    let (_folder, store) = restore(whole(), GAP).unwrap();
+    let (_dir, store) = restore(whole(), GAP).unwrap();
     let base = store.view().unwrap().revision();
     let events = |range: Option<&str>, from: Revision| {
         let view = store.view().unwrap();
@@ -417,7 +417,7 @@ fn the_history_of_a_restored_state_begins_with_its_next_write() {
     assert_eq!(then(base), Ok(all_keys(&lab().view())));
 
     // A snapshot of a restored state includes the marker row that begins its history. Compaction deletes this row.
-    let (_folder, loaded) = snapshots::copy(store.view().unwrap(), 500);
+    let (_dir, loaded) = snapshots::copy(store.view().unwrap(), 500);
     assert_eq!(rows(&loaded), rows(&store));
     for store in [&store, &loaded] {
         apply(store, 3, Command::Compact(one.next()));
@@ -435,18 +435,18 @@ fn the_history_of_a_restored_state_begins_with_its_next_write() {
 fn backups_of_an_empty_state_and_of_a_restored_state_can_be_restored() {
     let (bytes, info) = backup(Lab::new().view());
     assert_eq!((info.revision, info.keys), (Revision::FIRST, 0));
-    let (_folder, store) = restore(&bytes, GAP).unwrap();
+    let (_dir, store) = restore(&bytes, GAP).unwrap();
     assert_eq!(store.view().unwrap().revision().get(), 1 + GAP);
     let (again, info) = backup(store.view().unwrap());
     assert_eq!(info.compact_revision.get(), 1 + GAP);
-    let (_folder, store) = restore(&again, GAP).unwrap();
+    let (_dir, store) = restore(&again, GAP).unwrap();
     let view = store.view().unwrap();
     view.verify().unwrap();
     assert_eq!(view.revision().get(), 1 + 2 * GAP);
 
-    let (_folder, store) = restore(whole(), GAP).unwrap();
+    let (_dir, store) = restore(whole(), GAP).unwrap();
     let (again, _) = backup(store.view().unwrap());
-    let (_folder, twice) = restore(&again, GAP).unwrap();
+    let (_dir, twice) = restore(&again, GAP).unwrap();
     assert_eq!(all_keys(&twice.view().unwrap()), all_keys(&lab().view()));
 }
 
@@ -485,8 +485,8 @@ proptest! {
     ) {
         let mut input = [&[how | 1], whole()].concat();
         edits.into_iter().for_each(|(at, byte)| input[at + 1] = byte);
-        let folder = tempfile::tempdir().unwrap();
-        crate::mvcc::fuzz::backup(folder.path(), &input);
+        let dir = tempfile::tempdir().unwrap();
+        crate::mvcc::fuzz::backup(dir.path(), &input);
     }
 }
 
@@ -507,7 +507,7 @@ fn a_backup_with_a_tail_keeps_its_byte_encoding() {
 
 #[test]
 fn unconfirmed_revisions_follow_the_first_revision_and_confirmed_ones_stay() {
-    use crate::mvcc::{RestoreFolder, RestoredState};
+    use crate::mvcc::{RestoreDirectory, RestoredState};
     let revisions_of_a = |store: Store| {
         let view = store.view().unwrap();
         view.verify().unwrap();
@@ -519,22 +519,22 @@ fn unconfirmed_revisions_follow_the_first_revision_and_confirmed_ones_stay() {
     // With a gap of 6, the large value of `a` moves to the position of another one.
     for gap in [1, 6, GAP] {
         let data = tempfile::tempdir().unwrap();
-        let restoring = RestoreFolder::begin(data.path()).unwrap();
-        let folder = restoring.state();
-        let store = restore_in(&folder, &with_tail_after(2), 999, gap).unwrap();
+        let restoring = RestoreDirectory::begin(data.path()).unwrap();
+        let dir = restoring.state();
+        let store = restore_in(&dir, &with_tail_after(2), 999, gap).unwrap();
         assert_eq!(revisions_of_a(store), [2, 2 + gap]);
         if gap != GAP {
             continue;
         }
-        RestoredState::note_backup(&folder, 9.into()).unwrap();
+        RestoredState::note_backup(&dir, 9.into()).unwrap();
         restoring.publish().unwrap();
-        let state = RestoredState::in_folder(data.path(), MAP_BYTES).unwrap();
+        let state = RestoredState::in_directory(data.path(), MAP_BYTES).unwrap();
         let earlier = state.earlier_revisions().unwrap().unwrap();
         assert_eq!([9, 500, 5000].map(|clock| earlier.first_revision(clock)), [1009, 500, 5000]);
         for first in [500, 495, 5000] {
             let expected = state.outline().unwrap().hash_at(first);
             assert_eq!(state.begin_at(first).unwrap(), expected);
-            assert_eq!(revisions_of_a(Store::open(&folder, MAP_BYTES).unwrap()), [2, first - 7]);
+            assert_eq!(revisions_of_a(Store::open(&dir, MAP_BYTES).unwrap()), [2, first - 7]);
         }
     }
 }

@@ -157,8 +157,8 @@ fn reading_a_value_that_was_damaged_in_the_data_file_fails_as_corrupt() {
     for marker in [&b"a small value that stands in a leaf"[..], &[0xA7; 5000]] {
         let mut lab = Lab::new();
         lab.run(Op::put("a", Bytes::from_static(marker))).unwrap();
-        let folder = lab.close();
-        let path = folder.path().join("data.mdb");
+        let dir = lab.close();
+        let path = dir.path().join("data.mdb");
         let mut bytes = fs::read(&path).unwrap();
         let length = marker.len().min(100);
         let is_marker = |at: &usize| bytes[*at..].starts_with(&marker[..length]);
@@ -166,7 +166,7 @@ fn reading_a_value_that_was_damaged_in_the_data_file_fails_as_corrupt() {
         assert!(!offsets.is_empty());
         offsets.iter().for_each(|at| bytes[at + 17] ^= 0x10);
         fs::write(&path, bytes).unwrap();
-        let store = super::kit::open(folder.path(), super::kit::MAP_BYTES);
+        let store = super::kit::open(dir.path(), super::kit::MAP_BYTES);
         let found = store.view().unwrap().query(&txn([], [Op::get("a")], []));
         assert!(matches!(Error::from(found.unwrap_err()).reason(), Reason::Corrupt { .. }));
     }
@@ -179,13 +179,13 @@ fn opening_a_state_with_a_newer_schema_or_an_invalid_data_file_fails() {
     let newer = Format { schema: newest.schema + 1, ..newest };
     write(lab.store(), Table::Meta, Format::KEY, &newer.encode(Format::KEY));
     let before = rows(lab.store());
-    let folder = lab.close();
-    let fault = Store::open(folder.path(), super::kit::MAP_BYTES).unwrap_err();
+    let dir = lab.close();
+    let fault = Store::open(dir.path(), super::kit::MAP_BYTES).unwrap_err();
     assert!(matches!(Error::from(fault).reason(), Reason::UnreadableFormat { .. }));
 
-    let folder_text = folder.path().join("data.mdb");
-    fs::write(&folder_text, b"not an environment").unwrap();
-    let fault = Store::open(folder.path(), super::kit::MAP_BYTES).unwrap_err();
+    let directory_text = dir.path().join("data.mdb");
+    fs::write(&directory_text, b"not an environment").unwrap();
+    let fault = Store::open(dir.path(), super::kit::MAP_BYTES).unwrap_err();
     assert_eq!(Error::from(fault).kind(), ErrorKind::Storage);
     assert!(!before.is_empty());
 }
@@ -281,7 +281,7 @@ fn a_full_scan_detects_a_damaged_lmdb_page_that_hides_keys_from_lookups() {
     let mut lab = Lab::new();
     let puts = (0..2000).map(|n| Command::Txn(txn([], [Op::put(format!("rot-{n:06}"), "v")], [])));
     lab.batch(puts);
-    let path = lab.folder.path().join("data.mdb");
+    let path = lab.dir.path().join("data.mdb");
     let pages = Pages(fs::read(&path).unwrap());
     let file = fs::File::options().write(true).open(&path).unwrap();
     let all = |view: View| {

@@ -1,4 +1,4 @@
-//! Test helpers. `Lab` is a state machine in a temporary folder, with shorthand methods for commands and reads.
+//! Test helpers. `Lab` is a state machine in a temporary directory, with shorthand methods for commands and reads.
 
 use crate::api::{Applied, Command, Cursor, Position};
 use crate::error::Reason;
@@ -20,7 +20,7 @@ use tempfile::TempDir;
 pub(super) const MAP_BYTES: usize = 64 << 20;
 
 pub(in crate::mvcc) struct Lab {
-    pub(super) folder: TempDir,
+    pub(super) dir: TempDir,
     store: Option<Store>,
     pub(super) index: u64,
 }
@@ -46,9 +46,9 @@ impl Lab {
     }
 
     pub(super) fn with_map(map_bytes: usize) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let store = open(folder.path(), map_bytes);
-        Self { folder, store: Some(store), index: 0 }
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path(), map_bytes);
+        Self { dir, store: Some(store), index: 0 }
     }
 
     pub(in crate::mvcc) fn store(&self) -> &Store {
@@ -63,12 +63,12 @@ impl Lab {
     pub(super) fn reopen(&mut self) {
         let store = self.store.take().unwrap();
         assert!(store.close(Duration::from_secs(10)), "something keeps the state open");
-        self.store = Some(open(self.folder.path(), MAP_BYTES));
+        self.store = Some(open(self.dir.path(), MAP_BYTES));
     }
 
     pub(super) fn close(mut self) -> TempDir {
         assert!(self.store.take().unwrap().close(Duration::from_secs(10)));
-        self.folder
+        self.dir
     }
 
     pub(in crate::mvcc) fn entry(&mut self, body: EntryBody) -> CommittedEntry {
@@ -149,8 +149,8 @@ pub(super) fn is_thorough() -> bool {
     std::env::var_os("THOROUGH").is_some()
 }
 
-pub(super) fn open(folder: &std::path::Path, map_bytes: usize) -> Store {
-    Store::open_with(folder, map_bytes, lmdb::Sync::Never).unwrap()
+pub(super) fn open(dir: &std::path::Path, map_bytes: usize) -> Store {
+    Store::open_with(dir, map_bytes, lmdb::Sync::Never).unwrap()
 }
 
 pub(super) fn rows(store: &Store) -> Vec<(Table, Vec<u8>, Vec<u8>)> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// A state machine whose tables on disk can lag behind the entries that it has applied in memory.
 pub(super) struct Lazy {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     pub(super) core: Core,
     flush: Option<Flush>,
     /// The read cache of recently flushed changes.
@@ -16,9 +16,9 @@ pub(super) struct Lazy {
 
 impl Lazy {
     pub(super) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let core = Core::new(open(folder.path(), MAP_BYTES), 7).unwrap();
-        Self { folder, core, flush: None, recent: RecentFlushes::default() }
+        let dir = tempfile::tempdir().unwrap();
+        let core = Core::new(open(dir.path(), MAP_BYTES), 7).unwrap();
+        Self { dir, core, flush: None, recent: RecentFlushes::default() }
     }
 
     pub(super) fn view(&self) -> View {
@@ -40,9 +40,9 @@ impl Lazy {
     }
 
     pub(super) fn reopen(&mut self, log: &[CommittedEntry]) {
-        let folder = std::mem::replace(&mut self.folder, tempfile::tempdir().unwrap());
-        *self = Self { folder, ..Self::new() };
-        let store = open(self.folder.path(), MAP_BYTES);
+        let dir = std::mem::replace(&mut self.dir, tempfile::tempdir().unwrap());
+        *self = Self { dir, ..Self::new() };
+        let store = open(self.dir.path(), MAP_BYTES);
         self.core = Core::new(store, 8).unwrap();
         let applied = self.core.state_version().applied().map_or(0, |at| at.index);
         self.core.apply(&log[applied as usize..]).unwrap();

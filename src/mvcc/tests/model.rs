@@ -538,7 +538,7 @@ impl Pair {
         let (revision, leases) = (view.revision(), view.leases().unwrap());
         let (bytes, info) = super::backups::backup(view);
         assert_eq!(info.keys, self.model.now().len() as u64);
-        let (_folder, store) = super::backups::restore(&bytes, 7).unwrap();
+        let (_dir, store) = super::backups::restore(&bytes, 7).unwrap();
         let restored = store.view().unwrap();
         restored.verify().unwrap();
         assert_eq!(restored.revision().get(), revision.get() + 7);
@@ -549,7 +549,7 @@ impl Pair {
 
     fn check_snapshot(&self, view: View) {
         let hash = view.hash();
-        let (_folder, store) = super::snapshots::copy(view, 333);
+        let (_dir, store) = super::snapshots::copy(view, 333);
         let loaded = store.view().unwrap();
         assert_eq!(loaded.hash(), hash);
         assert_eq!(loaded.recompute_hash().unwrap(), hash);

@@ -36,22 +36,22 @@ pub(super) fn stream(view: View, bytes_max: usize) -> Vec<Bytes> {
     std::iter::from_fn(|| reader.next_chunk(bytes_max).unwrap()).collect()
 }
 
-fn load(folder: &Path, chunks: &[Bytes]) -> Result<Store, LoadError> {
-    let mut loader = SnapshotLoader::new_with(folder, MAP_BYTES, Sync::Never)?;
+fn load(dir: &Path, chunks: &[Bytes]) -> Result<Store, LoadError> {
+    let mut loader = SnapshotLoader::new_with(dir, MAP_BYTES, Sync::Never)?;
     chunks.iter().try_for_each(|chunk| loader.push(chunk))?;
     loader.finish()
 }
 
-/// Loads a snapshot of `view`, in chunks of `bytes_max` bytes, into a new folder.
+/// Loads a snapshot of `view`, in chunks of `bytes_max` bytes, into a new directory.
 pub(super) fn copy(view: View, bytes_max: usize) -> (TempDir, Store) {
-    let folder = tempfile::tempdir().unwrap();
-    let store = load(folder.path(), &stream(view, bytes_max)).unwrap();
-    (folder, store)
+    let dir = tempfile::tempdir().unwrap();
+    let store = load(dir.path(), &stream(view, bytes_max)).unwrap();
+    (dir, store)
 }
 
-fn load_in_new_folder(chunks: &[Bytes]) -> Result<(), LoadError> {
-    let folder = tempfile::tempdir().unwrap();
-    load(folder.path(), chunks).map(|_| ())
+fn load_in_new_directory(chunks: &[Bytes]) -> Result<(), LoadError> {
+    let dir = tempfile::tempdir().unwrap();
+    load(dir.path(), chunks).map(|_| ())
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn a_loaded_snapshot_equals_the_original_state() {
     for bytes_max in [1, 7, 1000, 1 << 20] {
         let chunks = stream(lab.view(), bytes_max);
         assert!(chunks.iter().rev().skip(1).all(|chunk| chunk.len() == bytes_max));
-        let folder = tempfile::tempdir().unwrap();
-        let store = load(folder.path(), &chunks).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let store = load(dir.path(), &chunks).unwrap();
         let (old, new) = (lab.view(), store.view().unwrap());
         new.verify().unwrap();
         assert_eq!(new.hash(), old.hash());
@@ -98,7 +98,7 @@ fn a_snapshot_is_the_same_before_and_after_compacted_rows_are_deleted() {
 #[test]
 fn a_loaded_store_continues_from_the_log_position_of_the_snapshot() {
     let mut lab = lab();
-    let (_folder, store) = copy(lab.view(), 4096);
+    let (_dir, store) = copy(lab.view(), 4096);
     let entry = lab.entry(body(single(Op::put("next", vec![1; 500]))));
     let there = lab.store().apply(std::slice::from_ref(&entry)).unwrap();
     let here = store.apply(&[entry]).unwrap();
@@ -110,14 +110,14 @@ fn a_loaded_store_continues_from_the_log_position_of_the_snapshot() {
 #[test]
 fn a_snapshot_of_an_empty_state_can_be_loaded() {
     let lab = Lab::new();
-    let (_folder, store) = copy(lab.view(), 100);
+    let (_dir, store) = copy(lab.view(), 100);
     assert_eq!(store.view().unwrap().applied(), None);
     assert_eq!(store.view().unwrap().revision(), Revision::FIRST);
 }
 
 #[test]
 fn a_snapshot_of_a_newer_version_is_refused_as_bad_input_and_not_as_a_local_fault() {
-    let refused = load_in_new_folder(&[Bytes::from_static(b"QSNP\x05")]);
+    let refused = load_in_new_directory(&[Bytes::from_static(b"QSNP\x05")]);
     assert!(matches!(refused, Err(LoadError::Malformed(ANOTHER_VERSION))), "{refused:?}");
 }
 
@@ -141,18 +141,18 @@ fn the_encoding_of_a_snapshot_does_not_change() {
 }
 
 #[test]
-fn the_loader_refuses_a_used_folder_and_a_half_loaded_folder_cannot_be_opened() {
+fn the_loader_refuses_a_used_directory_and_a_half_loaded_directory_cannot_be_opened() {
     let lab = lab();
     let chunks = stream(lab.view(), 1000);
-    let folder = lab.close();
-    assert!(matches!(load(folder.path(), &chunks), Err(LoadError::Fault(_))));
+    let dir = lab.close();
+    assert!(matches!(load(dir.path(), &chunks), Err(LoadError::Fault(_))));
 
-    let folder = tempfile::tempdir().unwrap();
-    let mut loader = SnapshotLoader::new_with(folder.path(), MAP_BYTES, Sync::Never).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut loader = SnapshotLoader::new_with(dir.path(), MAP_BYTES, Sync::Never).unwrap();
     loader.push(&chunks[..chunks.len() / 2].concat().into()).unwrap();
     loader.load().unwrap();
     drop(loader);
-    let fault = Store::open_with(folder.path(), MAP_BYTES, Sync::Never).unwrap_err();
+    let fault = Store::open_with(dir.path(), MAP_BYTES, Sync::Never).unwrap_err();
     assert!(fault.to_string().contains("format is missing"), "{fault}");
 }
 
@@ -163,7 +163,7 @@ fn whole() -> &'static [u8] {
 }
 
 fn refused(bytes: impl Into<Vec<u8>>) -> bool {
-    load_in_new_folder(&[Bytes::from(bytes.into())]).is_err()
+    load_in_new_directory(&[Bytes::from(bytes.into())]).is_err()
 }
 
 #[test]
@@ -179,24 +179,24 @@ fn a_snapshot_that_is_truncated_or_has_trailing_bytes_is_refused() {
 #[test]
 fn a_snapshot_with_reordered_repeated_or_missing_chunks_is_refused() {
     let chunks = stream(lab().view(), 500);
-    assert!(load_in_new_folder(&chunks).is_ok());
+    assert!(load_in_new_directory(&chunks).is_ok());
     for at in 0..chunks.len() - 1 {
         let mut swapped = chunks.clone();
         swapped.swap(at, at + 1);
-        assert!(swapped == chunks || load_in_new_folder(&swapped).is_err(), "swapped at {at}");
+        assert!(swapped == chunks || load_in_new_directory(&swapped).is_err(), "swapped at {at}");
         let mut doubled = chunks.clone();
         doubled.insert(at, chunks[at].clone());
-        assert!(load_in_new_folder(&doubled).is_err(), "doubled at {at}");
+        assert!(load_in_new_directory(&doubled).is_err(), "doubled at {at}");
         let mut missing = chunks.clone();
         missing.remove(at);
-        assert!(load_in_new_folder(&missing).is_err(), "missing at {at}");
+        assert!(load_in_new_directory(&missing).is_err(), "missing at {at}");
     }
 }
 
 #[test]
 fn a_wrong_length_reserves_no_memory() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut loader = SnapshotLoader::new_with(folder.path(), MAP_BYTES, Sync::Never).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut loader = SnapshotLoader::new_with(dir.path(), MAP_BYTES, Sync::Never).unwrap();
     loader.push(&Bytes::from_static(b"QSNP\x04\x01\x00\x01k\xff\xff\xff\xff")).unwrap();
     assert!(matches!(loader.load(), Err(LoadError::Malformed("a row that is too long"))));
     assert!(loader.push(&Bytes::from_static(b"more")).is_ok());

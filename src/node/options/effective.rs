@@ -17,7 +17,7 @@ use std::time::Duration;
 
 impl NodeOptions {
     /// Each way to a start has set `data_dir`.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.data_dir.as_deref().unwrap_or(Path::new(""))
     }
 

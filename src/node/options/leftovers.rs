@@ -2,11 +2,11 @@
 //! in an environment variable. `docker --env-file` keeps a comment after a value, and systemd does not expand `$HOME`.
 //!
 //! A number or an address with a leftover does not parse. But any text is a valid path or name, so a member would start
-//! in a new, empty folder, or found a group under a name that can never be changed.
+//! in a new, empty directory, or found a group under a name that can never be changed.
 //!
 //! The check runs before a start, not when the options are read, because the program may expand variables in between.
 //!
-//! Invariant: if a member's folders already exist, leftovers in their paths or in its names cause
+//! Invariant: if a member's directories already exist, leftovers in their paths or in its names cause
 //! only a warning. Quotes around a path or a group name are always refused.
 
 use super::values::QUOTES;
@@ -14,10 +14,10 @@ use super::{NodeOptions, bad_option, fields};
 use crate::error::Result;
 use std::path::Path;
 
-/// A data folder holds a member, or a restored backup, if it has one of these entries.
-const OF_DATA_FOLDER: &[&str] = &["raft", "raft.move", "CURRENT"];
-/// A log folder belongs to a member if it has this entry.
-const OF_LOG_FOLDER: &[&str] = &["OWNER"];
+/// A data directory holds a member, or a restored backup, if it has one of these entries.
+const OF_DATA_DIRECTORY: &[&str] = &["raft", "raft.move", "CURRENT"];
+/// A log directory belongs to a member if it has this entry.
+const OF_LOG_DIRECTORY: &[&str] = &["OWNER"];
 /// Words that a person or a template writes for "not set".
 const UNSET: [&str; 8] = ["none", "null", "nil", "undefined", "<no value>", "off", "no", "false"];
 
@@ -28,14 +28,14 @@ const QUOTE: &str = "a quote has become a part of the value, so remove it";
 impl NodeOptions {
     /// Fails if an option contains a leftover. Only warns if the value may already be in use.
     pub(super) fn check_leftovers(&self) -> Result<()> {
-        let is_member = has_any(self.data_dir.as_deref(), OF_DATA_FOLDER);
-        // A member that ran with the value `"data"` has its files in `data`. So whatever the folder
+        let is_member = has_any(self.data_dir.as_deref(), OF_DATA_DIRECTORY);
+        // A member that ran with the value `"data"` has its files in `data`. So whatever the directory
         // `"data"` holds, it is not that member.
         for field in ["data_dir", "log_dir", "group_name"] {
             self.report(field, in_quotes, false)?;
         }
         self.report("data_dir", in_path, is_member)?;
-        self.report("log_dir", in_path, has_any(self.log_dir.as_deref(), OF_LOG_FOLDER))?;
+        self.report("log_dir", in_path, has_any(self.log_dir.as_deref(), OF_LOG_DIRECTORY))?;
         // A group keeps its name, so a joining node may need an odd one.
         self.report("group_name", in_text, is_member || !self.join.is_empty())?;
         // A display name like `rack #2` may be intended.
@@ -61,9 +61,9 @@ impl NodeOptions {
     }
 }
 
-fn has_any(folder: Option<&Path>, names: &[&str]) -> bool {
-    let Some(folder) = folder else { return false };
-    names.iter().any(|name| folder.join(name).symlink_metadata().is_ok())
+fn has_any(dir: Option<&Path>, names: &[&str]) -> bool {
+    let Some(dir) = dir else { return false };
+    names.iter().any(|name| dir.join(name).symlink_metadata().is_ok())
 }
 
 fn in_quotes(text: &str) -> Option<&'static str> {
@@ -77,7 +77,7 @@ fn in_path(text: &str) -> Option<&'static str> {
     if UNSET.iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Some("leave the value empty to unset the option, or put ./ before the path");
     }
-    // systemd writes `%h`, and Windows `%HOME%`. The `%2F` in a build server's folder is intended.
+    // systemd writes `%h`, and Windows `%HOME%`. The `%2F` in a build server's directory is intended.
     if has_variable(text, '%') {
         return Some(VARIABLE);
     }

@@ -17,14 +17,14 @@
 //!   whose setter has the same name.
 //! - Reading refuses a wrong value and options that exclude each other. A missing option is refused only by `builder`
 //!   and `start`, because the program may set it after reading.
-//! - A path that still contains a comment or an unexpanded variable never creates a new folder (`leftovers.rs`).
+//! - A path that still contains a comment or an unexpanded variable never creates a new directory (`leftovers.rs`).
 //! - An option that asks for encryption is never ignored: if the program cannot encrypt, it gets an error.
 
 #[cfg(feature = "node")]
 mod anchor;
 mod check;
 #[cfg(feature = "node")]
-mod default_folder;
+mod default_directory;
 #[cfg(feature = "node")]
 mod effective;
 mod fields;
@@ -62,14 +62,14 @@ pub use values::SecretText;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
+/// # let dir = tempfile::tempdir()?;
 /// use quorate::NodeOptions;
 ///
 /// let file = r#"{ "solo": true, "heartbeat": "100ms", "quota": "2GiB" }"#;
 /// let mut options: NodeOptions = serde_json::from_str(file)?;
 /// assert_eq!(options.quota, Some(2 << 30));
 ///
-/// options.data_dir = Some(folder.path().into());
+/// options.data_dir = Some(dir.path().into());
 /// let node = options.start().await?;
 /// # node.shutdown().await?;
 /// # Ok(()) }
@@ -77,9 +77,9 @@ pub use values::SecretText;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// The data folder, as for [`Node::builder`](crate::Node::builder). Required.
+    /// The data directory, as for [`Node::builder`](crate::Node::builder). Required.
     pub data_dir: Option<PathBuf>,
-    /// A folder of its own for the log: [`NodeBuilder::log_dir`](crate::NodeBuilder::log_dir).
+    /// A directory of its own for the log: [`NodeBuilder::log_dir`](crate::NodeBuilder::log_dir).
     pub log_dir: Option<PathBuf>,
     /// The address on which the node listens: [`NodeBuilder::listen`](crate::NodeBuilder::listen).
     /// Required unless `solo` is set.
@@ -112,7 +112,7 @@ pub struct NodeOptions {
     /// The machine on which this replica runs:
     /// [`Autopilot::host_id`](crate::Autopilot::host_id).
     pub host_id: Option<String>,
-    /// Declares that the folder of this replica outlives its process:
+    /// Declares that the directory of this replica outlives its process:
     /// [`Autopilot::durable_folder`](crate::Autopilot::durable_folder).
     pub durable_folder: bool,
     /// Lets a rolling update replace processes that this replica finds no group in:

@@ -1,7 +1,7 @@
 //! Chooses from the variables of a service how its process takes part in the group.
 
 #[cfg(feature = "node")]
-use super::default_folder::DefaultFolder;
+use super::default_directory::DefaultDirectory;
 use super::values::{self, OptionValue};
 use super::variables::{PREFIX, clean_name};
 use super::{NodeOptions, bad_option};
@@ -29,7 +29,7 @@ const FIELDS_TO_START: &str = "no option says how to start. Set `solo`, `anchor`
 pub(crate) enum StartMode {
     #[cfg(feature = "node")]
     /// Has the data directory, unless the application has chosen one.
-    Solo(Option<DefaultFolder>),
+    Solo(Option<DefaultDirectory>),
     #[cfg(feature = "node")]
     Replica,
     #[cfg(feature = "node")]
@@ -66,7 +66,7 @@ impl StartMode {
             )));
         }
         options.check()?;
-        let folder = Path::new("quorate-data").join(service);
+        let dir = Path::new("quorate-data").join(service);
         let variables = ClientVariables(variables);
         let endpoints = variables.get("ENDPOINTS", values::addresses).transpose();
         #[cfg(feature = "node")]
@@ -79,15 +79,15 @@ impl StartMode {
             if options.data_dir.is_some() {
                 return Ok(Self::Solo(None));
             }
-            options.data_dir = Some(folder.clone());
-            return Ok(Self::Solo(Some(DefaultFolder { service: service.to_owned(), folder })));
+            options.data_dir = Some(dir.clone());
+            return Ok(Self::Solo(Some(DefaultDirectory { service: service.to_owned(), dir })));
         }
         #[cfg(feature = "node")]
         if options.is_replica() {
             let peer = options.peers.first().map(|it| address::parse(it)).transpose();
             let port = peer.map_err(bad_option)?.map_or(7401, |(_, port)| port);
             options.listen.get_or_insert(format!("0.0.0.0:{port}"));
-            options.data_dir.get_or_insert(folder);
+            options.data_dir.get_or_insert(dir);
             options.group_name.get_or_insert(service.to_owned());
             options.expect.get_or_insert(3);
             return Ok(Self::Replica);
@@ -105,9 +105,9 @@ impl StartMode {
         let endpoints = endpoints.ok_or_else(|| bad_option(ways.to_owned()))??;
         // A member may have `QUORATE_ENDPOINTS` too, for the command line in its container.
         if options.data_dir.is_some() {
-            let folder = options.describe("data_dir");
+            let dir = options.describe("data_dir");
             return Err(bad_option(format!(
-                "{folder}, which a client does not use, and {WAYS_TO_START}"
+                "{dir}, which a client does not use, and {WAYS_TO_START}"
             )));
         }
         let builder = with_security(Client::builder().endpoints(endpoints), options)?;

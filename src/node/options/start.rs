@@ -12,14 +12,14 @@ impl NodeOptions {
     ///
     /// [`Reason::BadOption`] if a value is not valid, two options exclude each other, or `data_dir` or one of the three
     /// TLS files is not set. Also if a path or a name contains a comment or an unexpanded variable, such as
-    /// `$HOME/data`, unless the folder already holds a member. Also if an option of replicas is set without `peers`.
+    /// `$HOME/data`, unless the directory already holds a member. Also if an option of replicas is set without `peers`.
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
+    /// # let dir = tempfile::tempdir()?;
     /// let mut options = quorate::NodeOptions::default();
-    /// options.data_dir = Some(folder.path().into());
+    /// options.data_dir = Some(dir.path().into());
     /// let node = options.builder()?.group_name("jobs").solo().await?;
     /// # node.shutdown().await?;
     /// # Ok(()) }
@@ -62,14 +62,14 @@ impl NodeOptions {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the node a moment later. The folder can be used again.
+    /// Dropping the future stops the node a moment later. The directory can be used again.
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
+    /// # let dir = tempfile::tempdir()?;
     /// let mut options = quorate::NodeOptions::default();
-    /// options.data_dir = Some(folder.path().into());
+    /// options.data_dir = Some(dir.path().into());
     /// assert!(options.start().await.is_err());
     ///
     /// options.solo = true;

@@ -94,7 +94,7 @@ pub(super) fn trim(text: &str) -> &str {
 
 pub(super) fn text(value: &OptionValue) -> Result<String, String> {
     match value {
-        // As a text, `log_dir: false` would create a folder named `false`.
+        // As a text, `log_dir: false` would create a directory named `false`.
         OptionValue::Switch(_) | OptionValue::List(_) => {
             Err(value.is_not("a text", "one text in quotes"))
         }

@@ -12,8 +12,8 @@ fn pretend(node: &Node, mebibytes: u64) {
 }
 
 /// The size of the log's files.
-fn bytes_of_log(folder: &Path) -> u64 {
-    let files = std::fs::read_dir(log_folder(folder)).unwrap().flatten();
+fn bytes_of_log(dir: &Path) -> u64 {
+    let files = std::fs::read_dir(log_directory(dir)).unwrap().flatten();
     files.filter_map(|file| file.metadata().ok()).map(|data| data.len()).sum()
 }
 
@@ -35,8 +35,8 @@ async fn until_it_is(client: &Client, refused: bool) {
 /// the log if the log lacks space, and the history if only the state's tables lack space.
 #[tokio::test]
 async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut builder = Node::builder(folder.path()).heartbeat(HEARTBEAT).snapshot_every(1000);
+    let dir = tempfile::tempdir().unwrap();
+    let mut builder = Node::builder(dir.path()).heartbeat(HEARTBEAT).snapshot_every(1000);
     builder.0.code.retention.bytes = 16 << 20;
     // A group that begins at the clock purges its log once, whatever its free space is.
     let node =
@@ -54,7 +54,7 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     assert!(node.status().is_short_of_room);
     until("the log is never cut", || node.shared().purged() >= Some(20)).await;
     // Wait until the files of the compacted part are deleted.
-    until("files of the log stay", || bytes_of_log(folder.path()) < 3 << 20).await;
+    until("files of the log stay", || bytes_of_log(dir.path()) < 3 << 20).await;
     assert_eq!(client.delete("large").await.unwrap(), 1, "a delete is accepted");
     assert!(client.get("first").at(first).await.unwrap().is_some());
 
@@ -81,8 +81,8 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
 /// The state's file cannot reuse its old pages while a backup reads them, so every write makes the file grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_is_cancelled_when_the_state_file_grows_too_much() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     client.put("k", vec![7; 10_000]).await.unwrap();
     pretend(&node, 0);
@@ -115,10 +115,10 @@ async fn a_backup_is_cancelled_when_the_state_file_grows_too_much() {
     node.shutdown().await.unwrap();
 }
 
-pub(super) async fn three(folder: &Path, edit: impl Fn(NodeBuilder) -> NodeBuilder) -> Vec<Node> {
+pub(super) async fn three(dir: &Path, edit: impl Fn(NodeBuilder) -> NodeBuilder) -> Vec<Node> {
     let addresses = free_addresses(3);
     let start = |index: usize| {
-        let builder = Node::builder(folder.join(index.to_string())).heartbeat(HEARTBEAT);
+        let builder = Node::builder(dir.join(index.to_string())).heartbeat(HEARTBEAT);
         edit(builder.listen(&*addresses[index])).form(addresses.clone())
     };
     let nodes = timeout(LONG, try_join_all((0..3).map(start))).await.expect("it hangs").unwrap();
@@ -186,8 +186,8 @@ async fn a_member_without_disk_space_for_a_snapshot_keeps_running_and_catches_up
 /// While the quota is used up, only writes that need space are refused. Reads and deletes still work.
 #[tokio::test]
 async fn a_used_up_quota_stops_writes_until_there_is_space() {
-    let folder = tempfile::tempdir().unwrap();
-    let builder = Node::builder(folder.path()).heartbeat(HEARTBEAT).quota(4 << 20);
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Node::builder(dir.path()).heartbeat(HEARTBEAT).quota(4 << 20);
     let node = timeout(LONG, builder.keep_revisions(5).solo()).await.expect("it hangs").unwrap();
     let client = node.client();
     let value = "v".repeat(64 << 10);
@@ -220,15 +220,15 @@ async fn a_used_up_quota_stops_writes_until_there_is_space() {
     timeout(LONG, writes).await.expect("there is space");
     assert!(!node.status().is_short_of_room);
     node.shutdown().await.unwrap();
-    let error = Node::builder(folder.path()).quota(4096).solo().await.unwrap_err();
+    let error = Node::builder(dir.path()).quota(4096).solo().await.unwrap_err();
     assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error:?}");
 }
 
 /// When the quota is used up, the leader compacts history on its own, even if the retention period has not passed.
 #[tokio::test]
 async fn history_is_compacted_early_when_space_is_needed() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).heartbeat(HEARTBEAT).quota(4 << 20).solo();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).heartbeat(HEARTBEAT).quota(4 << 20).solo();
     let node = timeout(LONG, node).await.expect("it hangs").unwrap();
     let client = node.client();
     let value = "v".repeat(64 << 10);
@@ -253,8 +253,8 @@ async fn history_is_compacted_early_when_space_is_needed() {
 /// still compact the later history automatically.
 #[tokio::test]
 async fn history_is_compacted_automatically_although_the_application_compacts_too() {
-    let folder = tempfile::tempdir().unwrap();
-    let builder = Node::builder(folder.path()).heartbeat(HEARTBEAT);
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Node::builder(dir.path()).heartbeat(HEARTBEAT);
     let node = builder.keep_history(Duration::from_secs(1)).solo();
     let node = timeout(LONG, node).await.expect("it hangs").unwrap();
     let client = node.client();
@@ -274,8 +274,8 @@ async fn history_is_compacted_automatically_although_the_application_compacts_to
 /// has measured, and continues from there when it leads again. So short terms add up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_compacted_although_the_leader_changes_often() {
-    let folder = tempfile::tempdir().unwrap();
-    let nodes = three(folder.path(), |it| it.keep_history(Duration::from_secs(2))).await;
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = three(dir.path(), |it| it.keep_history(Duration::from_secs(2))).await;
     let client = nodes[0].client();
     let first = client.put("k", "old").await.unwrap();
     client.put("k", "new").await.unwrap();

@@ -6,9 +6,9 @@ use futures::future::try_join_all;
 /// Sets the options of the member with the given index.
 type Options = dyn Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync;
 
-/// A test group in which each member has its own folder and address. A stopped member is `None` in `nodes`.
+/// A test group in which each member has its own directory and address. A stopped member is `None` in `nodes`.
 pub(super) struct Group {
-    pub(super) folder: tempfile::TempDir,
+    pub(super) dir: tempfile::TempDir,
     pub(super) addresses: Vec<String>,
     pub(super) options: Box<Options>,
     pub(super) nodes: Vec<Option<Node>>,
@@ -27,8 +27,8 @@ impl Group {
         options: impl Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) -> Self {
         let addresses = free_addresses(count);
-        let folder = tempfile::tempdir().unwrap();
-        let mut group = Self { folder, addresses, options: Box::new(options), nodes: Vec::new() };
+        let dir = tempfile::tempdir().unwrap();
+        let mut group = Self { dir, addresses, options: Box::new(options), nodes: Vec::new() };
         group.start_all().await;
         group
     }
@@ -44,7 +44,7 @@ impl Group {
     }
 
     pub(super) fn data(&self, index: usize) -> PathBuf {
-        self.folder.path().join(index.to_string())
+        self.dir.path().join(index.to_string())
     }
 
     pub(super) fn builder(&self, index: usize) -> NodeBuilder {
@@ -65,7 +65,7 @@ impl Group {
         self.nodes[index].take().expect("it runs").shutdown().await.unwrap();
     }
 
-    /// Stops all members that run. Their folders stay until the group is dropped.
+    /// Stops all members that run. Their directories stay until the group is dropped.
     pub(super) async fn shutdown(&mut self) {
         for node in self.nodes.iter_mut().filter_map(Option::take) {
             node.shutdown().await.unwrap();

@@ -232,7 +232,7 @@ async fn a_repair_raises_the_term_of_the_members_vote_to_the_term_of_the_copied_
 fn rot(data: &Path, value: &str) {
     use std::os::unix::fs::FileExt;
     let current = std::fs::read_to_string(data.join("CURRENT")).unwrap();
-    // `CURRENT` holds the name of the state's folder, followed by a checksum.
+    // `CURRENT` holds the name of the state's directory, followed by a checksum.
     let name = current.split(' ').next().unwrap();
     let path = data.join(name).join("data.mdb");
     let bytes = std::fs::read(&path).unwrap();
@@ -395,12 +395,12 @@ async fn a_removed_member_with_a_damaged_state_is_told_that_it_was_removed() {
 /// A group's only member must keep running and serve its intact keys, so that an operator can save that data.
 #[tokio::test]
 async fn the_only_member_of_a_group_keeps_serving_intact_keys_despite_damaged_rows() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     node.client().put("k", VALUE).await.unwrap();
     node.client().put("other", "whole").await.unwrap();
     node.backup(Vec::new()).await.unwrap();
-    rot(folder.path(), VALUE);
+    rot(dir.path(), VALUE);
     for _ in 0..2 {
         let refused = node.backup(Vec::new()).await.unwrap_err();
         assert!(matches!(refused.reason(), Reason::Corrupt { .. }), "{refused:?}");

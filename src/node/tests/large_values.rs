@@ -34,7 +34,7 @@ async fn a_new_group_accepts_maximum_size_values_and_flags_truncated_range_resul
 
     let mut backup = Vec::new();
     remote.backup(&mut backup).await.unwrap();
-    let file = group.folder.path().join("backup");
+    let file = group.dir.path().join("backup");
     std::fs::write(&file, backup).unwrap();
     assert_eq!(Backup::inspect(&file).await.unwrap().keys, 4);
 }

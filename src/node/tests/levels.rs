@@ -71,10 +71,10 @@ async fn the_format_level_rises_once_no_member_sets_hold_format_level_and_never_
     group.shutdown().await;
 }
 
-/// The names and contents of all files below a folder.
-fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// The names and contents of all files below a directory.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         match path.is_dir() {
             true => found.extend(files(&path)),
@@ -85,12 +85,12 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[tokio::test]
-async fn a_data_folder_in_a_newer_format_is_refused_and_left_unchanged() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+async fn a_data_directory_in_a_newer_format_is_refused_and_left_unchanged() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     node.client().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
-    let log = log_folder(folder.path());
+    let log = log_directory(dir.path());
     // Add a file named `draft`, the name under which the log keeps a purged file for reuse. The refused start below
     // must not delete or change this file, or any other file.
     std::fs::write(log.join("draft"), "old").unwrap();
@@ -100,15 +100,15 @@ async fn a_data_folder_in_a_newer_format_is_refused_and_left_unchanged() {
     let mut later = before.clone();
     crate::raft::log::tests::set_format(&mut later, 99);
     std::fs::write(&newest, &later).unwrap();
-    let found = files(folder.path());
+    let found = files(dir.path());
 
-    let error = solo(folder.path()).await.unwrap_err();
+    let error = solo(dir.path()).await.unwrap_err();
     assert!(matches!(error.reason(), Reason::UnreadableFormat { .. }), "{error}");
     assert!(error.to_string().contains("use the version that wrote it, or a newer one"), "{error}");
-    assert!(files(folder.path()) == found, "the folder was changed");
+    assert!(files(dir.path()) == found, "the directory was changed");
 
     std::fs::write(&newest, before).unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let node = solo(dir.path()).await.unwrap();
     assert_eq!(node.client().get("k").await.unwrap().unwrap().value, "v");
     node.shutdown().await.unwrap();
 }

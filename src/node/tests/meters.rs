@@ -102,11 +102,11 @@ fn each_metric_moves_with_its_cause_and_is_on_the_page() {
     let values = Arc::new(Values::default());
     metrics::set_global_recorder(Arc::clone(&values)).map_err(drop).unwrap();
     Runtime::new().unwrap().block_on(async {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let options = |builder: NodeBuilder| {
             builder.group_name("tested").heartbeat(HEARTBEAT * 2).snapshot_every(20)
         };
-        let mut nodes = three(folder.path(), options).await;
+        let mut nodes = three(dir.path(), options).await;
         until("one leads", || nodes.iter().any(is_leader)).await;
         nodes.sort_by_key(|node| !is_leader(node));
         let remote = Client::builder().endpoints([nodes[1].local_address().unwrap().to_string()]);
@@ -115,14 +115,14 @@ fn each_metric_moves_with_its_cause_and_is_on_the_page() {
         remote.lease_keep_alive(lease).await.unwrap();
         requests_and_state(&values, &nodes, &remote).await;
         watches(&values, &nodes[1]).await;
-        let learner = options(Node::builder(folder.path().join("learner")));
+        let learner = options(Node::builder(dir.path().join("learner")));
         let learner = learner.listen(free_addresses(1).remove(0)).snapshot_rate(1 << 20);
         let seed = nodes[0].local_address().unwrap().to_string();
         nodes.push(learner.join([seed]).await.unwrap());
         snapshots_and_leases(&values, &nodes, &remote).await;
-        outages(&values, nodes, folder.path()).await;
-        replicas(&values, folder.path()).await;
-        anchored_replica(&values, folder.path()).await;
+        outages(&values, nodes, dir.path()).await;
+        replicas(&values, dir.path()).await;
+        anchored_replica(&values, dir.path()).await;
     });
     let described = values.described.lock().unwrap().clone();
     let names: BTreeSet<String> = described.keys().cloned().collect();
@@ -132,10 +132,10 @@ fn each_metric_moves_with_its_cause_and_is_on_the_page() {
 }
 
 /// A replica founds a group, promotes a second one, and loses the majority with it.
-async fn replicas(values: &Values, folder: &std::path::Path) {
+async fn replicas(values: &Values, dir: &std::path::Path) {
     let list = free_addresses(2);
     let start = |index: usize| {
-        let builder = Node::builder(folder.join(format!("replica-{index}"))).listen(&list[index]);
+        let builder = Node::builder(dir.join(format!("replica-{index}"))).listen(&list[index]);
         let autopilot = crate::replica::Autopilot::dns(list[..=index].join(","), 1);
         builder.group_name("tested").heartbeat(HEARTBEAT * 2).autopilot(autopilot)
     };
@@ -153,11 +153,11 @@ async fn replicas(values: &Values, folder: &std::path::Path) {
 }
 
 /// A replica gets a permit and saves a write. Then its store goes away.
-async fn anchored_replica(values: &Values, folder: &std::path::Path) {
+async fn anchored_replica(values: &Values, dir: &std::path::Path) {
     let anchor = MemoryAnchor::default();
     let autopilot =
         crate::replica::Autopilot::anchor(anchor.clone()).permit(Duration::from_secs(3));
-    let builder = Node::builder(folder.join("anchored")).listen(free_addresses(1).remove(0));
+    let builder = Node::builder(dir.join("anchored")).listen(free_addresses(1).remove(0));
     let replica =
         builder.group_name("tested").plaintext().heartbeat(HEARTBEAT).autopilot(autopilot);
     let replica = replica.await.unwrap();
@@ -274,9 +274,9 @@ async fn snapshots_and_leases(values: &Values, nodes: &[Node], remote: &Client) 
     values.reaches(asked, &format!("peer_round_trip_seconds peer={}", nodes[0].id()), 1).await;
 }
 
-async fn outages(values: &Values, mut nodes: Vec<Node>, folder: &Path) {
+async fn outages(values: &Values, mut nodes: Vec<Node>, dir: &Path) {
     // The disk of the learner hangs, so it falls behind.
-    let (learner, disk) = (nodes[3].id(), disk(&folder.join("learner")));
+    let (learner, disk) = (nodes[3].id(), disk(&dir.join("learner")));
     let (release, released) = std::sync::mpsc::channel::<()>();
     let state = Arc::clone(&nodes[3].shared().state);
     let mut blocked = pin!(state.in_order(move |_| Ok(released.recv().is_ok())));

@@ -41,12 +41,12 @@ use tower::ServiceExt;
 const HEARTBEAT: Duration = Duration::from_millis(100);
 const LONG: Duration = Duration::from_secs(60);
 
-async fn solo(folder: &Path) -> Result<Node> {
-    timeout(LONG, Node::builder(folder).heartbeat(HEARTBEAT).solo()).await.expect("it hangs")
+async fn solo(dir: &Path) -> Result<Node> {
+    timeout(LONG, Node::builder(dir).heartbeat(HEARTBEAT).solo()).await.expect("it hangs")
 }
 
-fn disk(folder: &Path) -> std::sync::Arc<seam::Seam> {
-    seam::of(&log_folder(folder))
+fn disk(dir: &Path) -> std::sync::Arc<seam::Seam> {
+    seam::of(&log_directory(dir))
 }
 
 fn is_the_disk(error: &Error) -> bool {
@@ -68,20 +68,20 @@ fn the_future_that_starts_a_node_is_small() {
 
 #[tokio::test]
 async fn a_start_on_a_failed_disk_returns_the_error() {
-    let folder = tempfile::tempdir().unwrap();
-    solo(folder.path()).await.unwrap().shutdown().await.unwrap();
-    disk(folder.path()).set(Disk::Fails);
-    let error = solo(folder.path()).await.unwrap_err();
+    let dir = tempfile::tempdir().unwrap();
+    solo(dir.path()).await.unwrap().shutdown().await.unwrap();
+    disk(dir.path()).set(Disk::Fails);
+    let error = solo(dir.path()).await.unwrap_err();
     assert!(is_the_disk(&error), "{error:?}");
 }
 
 #[tokio::test]
 async fn a_disk_failure_fails_the_current_write_the_node_and_all_later_writes() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     client.put("k", "surely").await.unwrap();
-    disk(folder.path()).set(Disk::Fails);
+    disk(dir.path()).set(Disk::Fails);
     let error = client.put("k", "perhaps").await.unwrap_err();
     assert!(error.may_have_applied(), "it was in the log: {error:?}");
     let cause = timeout(LONG, node.failed()).await.expect("it hangs");
@@ -135,8 +135,8 @@ async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_l
 /// The group stores a limited number of client ids. A program that creates a client per request must not use them up.
 #[tokio::test]
 async fn all_clients_of_a_node_share_one_client_id() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     node.client().put("k", "v").await.unwrap();
     // A new group raises its format level with one log entry. Wait for that entry, so that it is not counted below.
     let level = &node.shared().level;
@@ -153,8 +153,8 @@ async fn all_clients_of_a_node_share_one_client_id() {
 /// record the panic's message.
 #[tokio::test]
 async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let raft = node.running.as_ref().unwrap().member.context.raft.clone();
     raft.external_request(|_| panic!("this panic is part of the test")).await.unwrap();
     let cause = timeout(LONG, node.failed()).await.expect("it hangs");
@@ -177,9 +177,9 @@ async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pending_call_to_ready_returns_an_error_when_the_disk_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let nodes = three(folder.path(), |builder| builder.heartbeat(HEARTBEAT * 2)).await;
-    let disk = |index: usize| disk(&folder.path().join(index.to_string()));
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = three(dir.path(), |builder| builder.heartbeat(HEARTBEAT * 2)).await;
+    let disk = |index: usize| disk(&dir.path().join(index.to_string()));
     // With the disks of both followers stalled there is no quorum. Later the disk of one follower fails.
     let leader = nodes.iter().position(is_leader).unwrap();
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -203,8 +203,8 @@ async fn a_pending_call_to_ready_returns_an_error_when_the_disk_fails() {
 /// watch that starts in this history must fail anyway.
 #[tokio::test]
 async fn a_watch_from_before_an_acknowledged_compaction_fails_as_compacted() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     for round in 0..20 {
         let first = client.put("k", format!("{round}")).await.unwrap();
@@ -227,18 +227,18 @@ async fn a_watch_from_before_an_acknowledged_compaction_fails_as_compacted() {
 /// longer.
 #[tokio::test]
 async fn a_shutdown_revokes_the_leases_of_dropped_sessions() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).solo().await.unwrap();
     let patience = node.shared().timing.patience();
     let client = node.client();
     let sessions = (0..1000).map(|_| client.session(10 * LONG));
     let sessions = futures::future::try_join_all(sessions).await.unwrap();
     let leases: Vec<_> = sessions.iter().map(Session::lease_id).collect();
-    disk(folder.path()).set(Disk::Slow(patience * 3 / 10));
+    disk(dir.path()).set(Disk::Slow(patience * 3 / 10));
     drop(sessions);
     node.shutdown().await.unwrap();
-    disk(folder.path()).set(Disk::Works);
-    let node = solo(folder.path()).await.unwrap();
+    disk(dir.path()).set(Disk::Works);
+    let node = solo(dir.path()).await.unwrap();
     let mut left = node.client().lease_list().await.unwrap();
     left.retain(|lease| leases.contains(&lease.id));
     assert_eq!(left.len(), 0);
@@ -246,9 +246,9 @@ async fn a_shutdown_revokes_the_leases_of_dropped_sessions() {
 }
 
 #[tokio::test]
-async fn a_cancelled_shutdown_unlocks_the_data_folder_although_a_client_still_exists() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+async fn a_cancelled_shutdown_unlocks_the_data_directory_although_a_client_still_exists() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     {
         let mut shutdown = pin!(node.shutdown());
@@ -256,7 +256,7 @@ async fn a_cancelled_shutdown_unlocks_the_data_folder_although_a_client_still_ex
     }
     let again = async {
         loop {
-            match solo(folder.path()).await {
+            match solo(dir.path()).await {
                 Ok(node) => return node,
                 Err(error) => {
                     assert!(matches!(error.reason(), Reason::AlreadyOpen { .. }), "{error:?}");
@@ -265,23 +265,23 @@ async fn a_cancelled_shutdown_unlocks_the_data_folder_although_a_client_still_ex
             }
         }
     };
-    let node = timeout(LONG, again).await.expect("the folder stays open");
+    let node = timeout(LONG, again).await.expect("the directory stays open");
     assert!(client.get("k").await.is_err());
     node.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_node_starts_and_joins_with_the_maximum_timeout_and_snapshot_interval() {
-    let folder = tempfile::tempdir().unwrap();
-    let never = || Node::builder(folder.path()).heartbeat(HEARTBEAT).snapshot_every(u64::MAX);
+    let dir = tempfile::tempdir().unwrap();
+    let never = || Node::builder(dir.path()).heartbeat(HEARTBEAT).snapshot_every(u64::MAX);
     let node = never().patience(Duration::MAX).solo().await.unwrap();
     node.client().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
     let address = free_address();
     let group =
-        Node::builder(folder.path().join("group")).heartbeat(HEARTBEAT).patience(Duration::MAX);
+        Node::builder(dir.path().join("group")).heartbeat(HEARTBEAT).patience(Duration::MAX);
     let node = group.listen(&address).form([&address]).await.unwrap();
-    let joins = Node::builder(folder.path().join("joins")).heartbeat(HEARTBEAT);
+    let joins = Node::builder(dir.path().join("joins")).heartbeat(HEARTBEAT);
     let own = free_address();
     let joins = joins.listen(own).patience(Duration::MAX).join([address]);
     timeout(LONG, joins).await.expect("it hangs").unwrap().shutdown().await.unwrap();
@@ -291,22 +291,22 @@ async fn a_node_starts_and_joins_with_the_maximum_timeout_and_snapshot_interval(
 /// A stalled disk neither completes a write nor reports an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_gives_up_waiting_for_a_stalled_disk() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     client.put("k", "surely").await.unwrap();
-    disk(folder.path()).set(Disk::Holds);
+    disk(dir.path()).set(Disk::Holds);
     let write = client.put("k", "stuck").timeout(Duration::from_millis(100)).await;
     assert!(write.unwrap_err().may_have_applied());
     let error = timeout(LONG, node.shutdown()).await.expect("it hangs").unwrap_err();
     assert_eq!(error.kind(), crate::error::ErrorKind::Storage);
-    // The stalled thread may still write, so the folder stays locked.
-    let again = solo(folder.path()).await.unwrap_err();
+    // The stalled thread may still write, so the directory stays locked.
+    let again = solo(dir.path()).await.unwrap_err();
     assert!(matches!(again.reason(), Reason::AlreadyOpen { .. }), "{again}");
-    disk(folder.path()).set(Disk::Works);
+    disk(dir.path()).set(Disk::Works);
     let free = async {
         loop {
-            if let Ok(node) = solo(folder.path()).await {
+            if let Ok(node) = solo(dir.path()).await {
                 return node;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -318,8 +318,8 @@ async fn a_shutdown_gives_up_waiting_for_a_stalled_disk() {
 /// openraft limits only the number of entries in the log, so it would compact a log of large entries much too late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_of_few_large_entries_is_compacted_when_it_exceeds_its_size_limit() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut builder = Node::builder(folder.path()).heartbeat(HEARTBEAT);
+    let dir = tempfile::tempdir().unwrap();
+    let mut builder = Node::builder(dir.path()).heartbeat(HEARTBEAT);
     builder.0.code.retention.bytes = 8 << 20;
     let node = builder.solo().await.unwrap();
     let client = node.client();
@@ -329,7 +329,7 @@ async fn a_log_of_few_large_entries_is_compacted_when_it_exceeds_its_size_limit(
     }
     until("the log is cut", || node.shared().purged() >= Some(30)).await;
     node.shutdown().await.unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let node = solo(dir.path()).await.unwrap();
     assert_eq!(node.client().range("k".."l").keys_only().await.unwrap().count, 64);
     node.shutdown().await.unwrap();
 }
@@ -343,8 +343,8 @@ async fn old_history_is_compacted_automatically() {
         |builder: NodeBuilder| builder.keep_revisions(20),
     ];
     for limit in by {
-        let folder = tempfile::tempdir().unwrap();
-        let builder = limit(Node::builder(folder.path()).heartbeat(HEARTBEAT));
+        let dir = tempfile::tempdir().unwrap();
+        let builder = limit(Node::builder(dir.path()).heartbeat(HEARTBEAT));
         let node = timeout(LONG, builder.solo()).await.expect("it hangs").unwrap();
         let client = node.client();
         for number in 0..50 {
@@ -361,8 +361,8 @@ async fn old_history_is_compacted_automatically() {
         assert_eq!(client.get("k").await.unwrap().unwrap().value, "49");
         node.shutdown().await.unwrap();
     }
-    let folder = tempfile::tempdir().unwrap();
-    let builder = || Node::builder(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let builder = || Node::builder(dir.path());
     for senseless in [
         builder().max_client_connections(15),
         builder().snapshot_rate(0),
@@ -379,8 +379,8 @@ async fn old_history_is_compacted_automatically() {
 /// propose them all, although no other event wakes it.
 #[tokio::test]
 async fn all_keys_of_expired_leases_are_deleted_even_if_that_takes_several_log_entries() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     for _ in 0..4 {
         let lease = client.lease_grant(Duration::from_secs(3)).await.unwrap().id;
@@ -399,7 +399,7 @@ async fn all_keys_of_expired_leases_are_deleted_even_if_that_takes_several_log_e
     assert!(listed.len() == 4 && listed.iter().all(|lease| lease.keys.is_empty()));
     node.shutdown().await.unwrap();
     // After the restart the leader resets each lease to its full time to live, so all leases expire together.
-    let node = solo(folder.path()).await.unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     let all_gone = async {
         while client.range(..).count_only().await.unwrap().count > 0 {
@@ -415,8 +415,8 @@ async fn all_keys_of_expired_leases_are_deleted_even_if_that_takes_several_log_e
 /// polling them. They must not hold on to the member's capacity, or later requests would wait for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_are_never_polled_again_do_not_block_others() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     client.put("k", "v").await.unwrap();
     // Block the core of openraft, so that writes and reads queue up.
@@ -463,8 +463,8 @@ async fn requests_that_are_never_polled_again_do_not_block_others() {
 #[test]
 fn requests_complete_in_another_executors_block_on_inside_a_tokio_task() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let node = runtime.block_on(solo(folder.path())).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = runtime.block_on(solo(dir.path())).unwrap();
     let client = node.client();
     let (done, is_done) = std::sync::mpsc::channel();
     let rounds = if std::env::var_os("THOROUGH").is_some() { 500 } else { 200 };
@@ -488,9 +488,9 @@ fn requests_complete_in_another_executors_block_on_inside_a_tokio_task() {
 /// leader must not refuse a node because an uncommitted entry has its id for a different node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_not_refused_because_an_uncommitted_membership_gives_its_id_to_another() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let slow = |builder: NodeBuilder| builder.heartbeat(HEARTBEAT * 10);
-    let mut nodes = three(folder.path(), slow).await;
+    let mut nodes = three(dir.path(), slow).await;
     let leader = nodes.iter().position(is_leader).unwrap();
     let node = nodes.swap_remove(leader);
     drop(nodes);
@@ -509,8 +509,8 @@ async fn a_node_is_not_refused_because_an_uncommitted_membership_gives_its_id_to
 /// A write may scan only a limited number of keys, so adding a waiter to a lock must not read the whole wait queue.
 #[tokio::test]
 async fn a_lock_with_twenty_thousand_waiters_accepts_one_more_waiter() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     for some in 0..=200 {
         let entries = (0..100).map(|n| Op::put(format!("quorate/lock/l/x{some:03}-{n:02}"), ""));
@@ -530,14 +530,14 @@ async fn a_lock_with_twenty_thousand_waiters_accepts_one_more_waiter() {
 /// channel. The core also sends to that channel, and would deadlock.
 #[tokio::test]
 async fn a_follower_catches_up_after_a_long_disk_stall_during_a_leader_change() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let hasty = |mut builder: NodeBuilder| {
         builder.0.code.retention.notifications = 16;
         builder
     };
-    let nodes = three(folder.path(), hasty).await;
+    let nodes = three(dir.path(), hasty).await;
     let slow = nodes.iter().position(|node| !is_leader(node)).unwrap();
-    let disk = disk(&folder.path().join(slow.to_string()));
+    let disk = disk(&dir.path().join(slow.to_string()));
     disk.set(Disk::Holds);
     let other = nodes.iter().position(|node| node.id() != nodes[slow].id() && !is_leader(node));
     let other = &nodes[other.unwrap()];
@@ -557,8 +557,8 @@ async fn a_follower_catches_up_after_a_long_disk_stall_during_a_leader_change() 
 /// The state's file grows while a backup runs, so a stalled destination must not keep the backup running.
 #[tokio::test]
 async fn a_backup_fails_when_its_writer_stalls_and_the_next_backup_succeeds() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     node.client().put("k", vec![7; 10_000]).await.unwrap();
     let (writer, reader) = tokio::io::duplex(100);
     let written = node.backup_within(Duration::from_millis(50), writer);
@@ -575,8 +575,8 @@ async fn a_backup_fails_when_its_writer_stalls_and_the_next_backup_succeeds() {
 /// The member defragments the state's file in the background. After a restart the file must still be small.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_file_with_mostly_free_pages_is_defragmented_automatically() {
-    let folder = tempfile::tempdir().unwrap();
-    let builder = || Node::builder(folder.path()).heartbeat(HEARTBEAT).keep_revisions(1);
+    let dir = tempfile::tempdir().unwrap();
+    let builder = || Node::builder(dir.path()).heartbeat(HEARTBEAT).keep_revisions(1);
     let node = builder().solo().await.unwrap();
     let client = node.client();
     client.put("stays", "here").await.unwrap();
@@ -619,10 +619,10 @@ async fn a_state_file_with_mostly_free_pages_is_defragmented_automatically() {
 /// phase, the next leader has to complete the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_completes_an_interrupted_change_of_the_members() {
-    let folders: Vec<_> = (0..4).map(|_| tempfile::tempdir().unwrap()).collect();
+    let dirs: Vec<_> = (0..4).map(|_| tempfile::tempdir().unwrap()).collect();
     let addresses = free_addresses(4);
     let builder = |node: usize| {
-        Node::builder(folders[node].path()).listen(&addresses[node]).heartbeat(HEARTBEAT)
+        Node::builder(dirs[node].path()).listen(&addresses[node]).heartbeat(HEARTBEAT)
     };
     let founders = (0..3).map(|node| builder(node).form(&addresses[..3]));
     let mut nodes: Vec<Node> = futures::future::try_join_all(founders).await.unwrap();
@@ -637,7 +637,7 @@ async fn a_new_leader_completes_an_interrupted_change_of_the_members() {
         let members = leader.status().members;
         let address = members.into_iter().find(|(it, _)| *it == id).unwrap().1;
         let index = addresses.iter().position(|it| *it == address).unwrap();
-        disk(folders[index].path())
+        disk(dirs[index].path())
     };
     let disks = [disk_of(goes.id()), disk_of(stays.id())];
     disks.iter().for_each(|disk| disk.set(Disk::Holds));

@@ -76,7 +76,7 @@ async fn the_leadership_does_not_move_to_a_learner_a_non_member_or_a_member_that
     let (client, term) = (group.node(leader).client(), group.node(leader).status().term);
     let mut events = events_of(group.node(leader)).await;
     let address = free_addresses(1).remove(0);
-    let learner = Node::builder(group.folder.path().join("learner")).listen(&*address);
+    let learner = Node::builder(group.dir.path().join("learner")).listen(&*address);
     let learner = learner.heartbeat(STEADY).join(group.addresses.clone()).await.unwrap();
     let member = learner.id();
     expect(&mut events, GroupEvent::MemberJoined { member, address }).await;
@@ -170,7 +170,7 @@ async fn a_leader_whose_disk_hangs_transfers_leadership_and_is_not_ready_until_i
     let leader = group.leader().await;
     let (stalled, other) = (group.node(leader), group.node((leader + 1) % 3));
     let mut events = events_of(other).await;
-    let disk = disk(&group.folder.path().join(leader.to_string()));
+    let disk = disk(&group.dir.path().join(leader.to_string()));
     disk.set(Disk::Holds);
     other.client().put("k", "while the disk hangs").timeout(LONG).await.unwrap();
     assert_eq!(loss_of(&mut events, stalled.id()).await, LeaderLoss::HandedOver);
@@ -193,7 +193,7 @@ async fn a_leader_whose_disk_hangs_keeps_leading_if_the_others_cannot_form_a_maj
     let mut group = Group::start(3, HEARTBEAT * 2).await;
     let leader = group.leader().await;
     group.stop((leader + 1) % 3).await;
-    let (node, disk) = (group.node(leader), disk(&group.folder.path().join(leader.to_string())));
+    let (node, disk) = (group.node(leader), disk(&group.dir.path().join(leader.to_string())));
     let (client, term) = (node.client(), node.status().term);
     disk.set(Disk::Holds);
     let release = async {
@@ -207,8 +207,8 @@ async fn a_leader_whose_disk_hangs_keeps_leading_if_the_others_cannot_form_a_maj
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_reports_a_member_as_not_alive_while_its_threads_are_blocked() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).heartbeat(HEARTBEAT / 5).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).heartbeat(HEARTBEAT / 5).solo().await.unwrap();
     let (mut tasks, mut releases) = (JoinSet::new(), Vec::new());
     for _ in 0..2 {
         let (release, released) = std::sync::mpsc::channel::<()>();
@@ -223,10 +223,10 @@ async fn health_reports_a_member_as_not_alive_while_its_threads_are_blocked() {
 
 #[tokio::test]
 async fn a_failed_member_is_not_alive_and_reports_the_cause() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let mut events = node.events();
-    disk(folder.path()).set(Disk::Fails);
+    disk(dir.path()).set(Disk::Fails);
     node.client().put("k", "v").await.unwrap_err();
     let cause = timeout(LONG, node.failed()).await.unwrap().to_string();
     let health = node.health();
@@ -237,8 +237,8 @@ async fn a_failed_member_is_not_alive_and_reports_the_cause() {
 
 #[tokio::test]
 async fn alarms_are_raised_at_80_and_90_percent_of_the_quota_before_writes_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let builder = Node::builder(folder.path()).heartbeat(HEARTBEAT / 2).keep_all_history();
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Node::builder(dir.path()).heartbeat(HEARTBEAT / 2).keep_all_history();
     let node = builder.quota(4 << 20).solo().await.unwrap();
     let (client, mut events) = (node.client(), node.events());
     let mut keys = 0;
@@ -267,14 +267,14 @@ async fn alarms_are_raised_at_80_and_90_percent_of_the_quota_before_writes_are_r
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remote_backup_has_all_keys_and_the_member_drops_abandoned_backups() {
-    let folder = tempfile::tempdir().unwrap();
-    let builder = Node::builder(folder.path().join("data")).heartbeat(HEARTBEAT);
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Node::builder(dir.path().join("data")).heartbeat(HEARTBEAT);
     let node = builder.listen("127.0.0.1:0").solo().await.unwrap();
     let remote = Client::connect([node.local_address().unwrap().to_string()]).await.unwrap();
     for key in 0..8 {
         remote.put(key.to_string(), vec![key; 300 << 10]).await.unwrap();
     }
-    let (mut bytes, path) = (Vec::new(), folder.path().join("backup"));
+    let (mut bytes, path) = (Vec::new(), dir.path().join("backup"));
     let info = remote.namespace("other/").backup(&mut bytes).await.unwrap();
     std::fs::write(&path, bytes).unwrap();
     assert_eq!((info.keys, Backup::inspect(&path).await.unwrap()), (8, info));

@@ -11,9 +11,9 @@ fn names(node: &Node) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_profiles_reach_all_members_and_are_updated_after_restarts_and_removals() {
-    let (folder, addresses) = (tempfile::tempdir().unwrap(), free_addresses(4));
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(4));
     let start = |index: usize, name: &str| {
-        let builder = Node::builder(folder.path().join(index.to_string())).heartbeat(HEARTBEAT * 3);
+        let builder = Node::builder(dir.path().join(index.to_string())).heartbeat(HEARTBEAT * 3);
         let urls = (!name.is_empty()).then(|| format!("http://{name}:2379"));
         let builder = builder.display_name(name).client_addresses(urls);
         builder.listen(&addresses[index]).form(addresses.clone())
@@ -42,8 +42,8 @@ async fn member_profiles_reach_all_members_and_are_updated_after_restarts_and_re
 
 #[tokio::test]
 async fn a_start_fails_if_the_display_name_or_the_client_addresses_are_invalid() {
-    let folder = tempfile::tempdir().unwrap();
-    let builder = || Node::builder(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let builder = || Node::builder(dir.path());
     for (builder, text) in [
         (builder().display_name("n".repeat(301)), "at most 300 bytes"),
         (builder().client_addresses(["a:1\n"]), "no control characters"),

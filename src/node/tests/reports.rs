@@ -49,8 +49,8 @@ async fn the_status_has_no_leader_while_there_is_no_majority() {
     // leader.
     group.stop(left).await;
     for index in [left, gone] {
-        // The folder and port of a dropped node are free after a moment.
-        until("its folder is free", || FolderLock::take(&group.data(index)).is_ok()).await;
+        // The directory and port of a dropped node are free after a moment.
+        until("its directory is free", || DirectoryLock::take(&group.data(index)).is_ok()).await;
         group.restart(index).await;
         assert_eq!(group.named(index), None, "it was just started, and alone");
         group.stop(index).await;
@@ -60,8 +60,8 @@ async fn the_status_has_no_leader_while_there_is_no_majority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_keeps_the_leader_while_the_group_is_idle() {
     let mut group = Group::start(3, HEARTBEAT * 2).await;
-    let folder = group.folder.path().join("learner");
-    let learner = Node::builder(folder).listen(free_addresses(1).remove(0));
+    let dir = group.dir.path().join("learner");
+    let learner = Node::builder(dir).listen(free_addresses(1).remove(0));
     let learner = learner.heartbeat(HEARTBEAT * 2);
     group.nodes.push(Some(learner.join(group.addresses.clone()).await.unwrap()));
     let alone = tempfile::tempdir().unwrap();
@@ -169,18 +169,18 @@ async fn a_member_that_is_down_is_logged_once_and_once_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn a_slow_disk_and_its_recovery_are_both_logged_with_the_folder_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let name = folder.path().file_name().unwrap().to_str().unwrap().to_owned();
+async fn a_slow_disk_and_its_recovery_are_both_logged_with_the_directory_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let name = dir.path().file_name().unwrap().to_str().unwrap().to_owned();
     let logged = |text: &str| warnings().containing(&[text, &name]).len();
-    let node = solo(folder.path()).await.unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let client = node.client();
     client.put("k", "fast").await.unwrap();
-    disk(folder.path()).set(Disk::Holds);
+    disk(dir.path()).set(Disk::Holds);
     let write = client.put("k", "slow").timeout(3 * LONG).into_future();
     let release = async {
         until("it is logged", || logged("the disk is slow") > 0).await;
-        disk(folder.path()).set(Disk::Works);
+        disk(dir.path()).set(Disk::Works);
     };
     futures::join!(write, release).0.unwrap();
     until("its end, too", || logged("the disk is fast enough again") > 0).await;
@@ -192,11 +192,11 @@ async fn a_slow_disk_and_its_recovery_are_both_logged_with_the_folder_name() {
 }
 
 /// After a panic in one of its tasks, openraft reports only a closed channel. If the member reported this error as
-/// damage, an operator would replace an intact folder.
+/// damage, an operator would replace an intact directory.
 #[tokio::test]
 async fn a_panic_in_a_task_of_openraft_is_reported_as_a_bug_and_not_as_damage() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = solo(dir.path()).await.unwrap();
     let raft = node.shared().raft.clone();
     let panics = raft.external_state_machine_request(|_| panic!("this panic is part of the test"));
     panics.await.unwrap();
@@ -206,7 +206,7 @@ async fn a_panic_in_a_task_of_openraft_is_reported_as_a_bug_and_not_as_damage() 
     assert!(text.contains("this panic is part of the test"), "{text}");
     assert!(text.contains("start this member again"), "{text}");
     node.shutdown().await.unwrap();
-    let node = solo(folder.path()).await.unwrap();
+    let node = solo(dir.path()).await.unwrap();
     node.client().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
 }

@@ -43,7 +43,7 @@ async fn a_group_with_tls_accepts_trusted_clients_and_members_and_refuses_the_ot
     }
     group.addresses.push(free_address());
     let seeds = &group.addresses[..3];
-    let plain = Node::builder(group.folder.path().join("plain"))
+    let plain = Node::builder(group.dir.path().join("plain"))
         .listen(&*group.addresses[3])
         .heartbeat(HEARTBEAT)
         .patience(Duration::from_millis(300));
@@ -62,9 +62,9 @@ async fn a_group_with_tls_accepts_trusted_clients_and_members_and_refuses_the_ot
 #[tokio::test]
 async fn a_node_with_a_client_certificate_does_not_start() {
     let authority = Authority::new();
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let worker = authority.as_new("worker", &["worker.example.com"]);
-    let node = Node::builder(folder.path()).listen("127.0.0.1:0").tls(worker).solo().await;
+    let node = Node::builder(dir.path()).listen("127.0.0.1:0").tls(worker).solo().await;
     let error = node.unwrap_err();
     assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error:?}");
     assert!(error.to_string().contains(MEMBER), "{error}");
@@ -73,9 +73,9 @@ async fn a_node_with_a_client_certificate_does_not_start() {
 /// The result must not depend on the order in which the options are set.
 #[tokio::test]
 async fn tls_and_plaintext_exclude_each_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let tls = || crate::wire::Tls::new(folder.path().join("ca.pem"));
-    let builder = || Node::builder(folder.path().join("data")).listen("127.0.0.1:0");
+    let dir = tempfile::tempdir().unwrap();
+    let tls = || crate::wire::Tls::new(dir.path().join("ca.pem"));
+    let builder = || Node::builder(dir.path().join("data")).listen("127.0.0.1:0");
     for both in [builder().tls(tls()).plaintext(), builder().plaintext().tls(tls()).plaintext()] {
         let error = both.solo().await.unwrap_err();
         assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error}");

@@ -95,12 +95,12 @@ async fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
     }
     let records = process_log();
     let slow = |words: &[&str]| records.containing(&[&["a request was slow"], words].concat());
-    let folder = tempfile::tempdir().unwrap();
-    let builder = Node::builder(folder.path()).slow_request(Duration::from_secs(1));
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Node::builder(dir.path()).slow_request(Duration::from_secs(1));
     let node = builder.solo().await.unwrap();
     let client = node.client();
     let revision = client.put("k", "fast").await.unwrap();
-    disk(folder.path()).set(Disk::Slow(Duration::from_millis(1100)));
+    disk(dir.path()).set(Disk::Slow(Duration::from_millis(1100)));
     let read = client.get("k").min_revision(revision.next()).timeout(LONG).into_future();
     futures::try_join!(client.put("k", "slow").timeout(LONG).into_future(), read).unwrap();
     until("both are logged", || ["\"put\"", "\"get\""].iter().all(|it| !slow(&[it]).is_empty()))

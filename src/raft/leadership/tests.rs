@@ -97,10 +97,10 @@ impl RaftNetworkV2<Types> for Link {
     }
 }
 
-/// A member with its data folder.
+/// A member with its data directory.
 struct Member {
     id: u64,
-    folder: PathBuf,
+    dir: PathBuf,
     raft: Raft,
     log: LogStore,
     state: Arc<State>,
@@ -109,25 +109,25 @@ struct Member {
 const MAP: usize = 64 << 20;
 
 impl Member {
-    async fn start(id: u64, folder: &Path, router: &Router) -> Self {
-        let log = LogStore::open(&folder.join("raft"), 1 << 20).unwrap();
-        let state = State::open(folder, MAP).unwrap();
+    async fn start(id: u64, dir: &Path, router: &Router) -> Self {
+        let log = LogStore::open(&dir.join("raft"), 1 << 20).unwrap();
+        let state = State::open(dir, MAP).unwrap();
         let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
         let timing = Timing { heartbeat: Duration::from_millis(150) };
         let config = config(timing, Retention::default());
         let raft = Raft::new(id, Arc::new(config), router.clone(), log.clone(), machine);
         let raft = raft.await.unwrap();
         router.0.lock().unwrap().insert(id, raft.clone());
-        Self { id, folder: folder.to_owned(), raft, log, state }
+        Self { id, dir: dir.to_owned(), raft, log, state }
     }
 
-    /// Stops the member, and drops everything that is not on the disk. Returns the data folder.
+    /// Stops the member, and drops everything that is not on the disk. Returns the data directory.
     async fn lose_power(self, router: &Router) -> PathBuf {
         router.0.lock().unwrap().remove(&self.id);
-        let seam = seam::of(&self.folder.join("raft"));
+        let seam = seam::of(&self.dir.join("raft"));
         seam.set(seam::Disk::Crashed);
         self.raft.shutdown().await.unwrap();
-        let Self { folder, log, state, raft, .. } = self;
+        let Self { dir, log, state, raft, .. } = self;
         drop(raft);
         let closed = tokio::task::spawn_blocking(move || {
             let limit = Duration::from_secs(10);
@@ -135,7 +135,7 @@ impl Member {
         });
         assert_eq!(closed.await.unwrap(), [true, true], "the files are still in use");
         seam.set(seam::Disk::Works);
-        folder
+        dir
     }
 
     fn value(&self, key: &str) -> Option<String> {
@@ -168,9 +168,9 @@ async fn write_anywhere(members: &[&Member], payload: &Payload) {
 /// Runs the scenario. Returns, for each member, the values of the two keys that were written
 /// before and after the loss of power.
 async fn run() -> Vec<[Option<String>; 2]> {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let router = Router::default();
-    let path = |id: u64| folder.path().join(id.to_string());
+    let path = |id: u64| dir.path().join(id.to_string());
     let first = Member::start(1, &path(1), &router).await;
     let second = Member::start(2, &path(2), &router).await;
     let third = Member::start(3, &path(3), &router).await;
@@ -184,7 +184,7 @@ async fn run() -> Vec<[Option<String>; 2]> {
     .await;
 
     // The leader's own disk stalls. The followers have the entry on their disks, so it is committed.
-    seam::of(&first.folder.join("raft")).set(seam::Disk::Holds);
+    seam::of(&first.dir.join("raft")).set(seam::Disk::Holds);
     let mut write = tokio::task::JoinSet::new();
     let raft = first.raft.clone();
     write.spawn(async move { raft.client_write(put("a", "acknowledged")).await.is_ok() });

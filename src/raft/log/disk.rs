@@ -30,7 +30,7 @@ use crate::api::level::Level;
 use crate::codec::layout::Layout;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
-use crate::lmdb::{self, OpenFolder};
+use crate::lmdb::{self, OpenDirectory};
 use crate::logging::LoggedCondition;
 use crate::raft::format::entry_bytes;
 use crate::raft::shortage::wait_for_descriptors;
@@ -59,7 +59,7 @@ pub(super) type StoredValues = VecMap<Meta, Bytes>;
 /// The writer thread's handle to the log's files, with the state that it needs to append to them.
 #[derive(Debug)]
 pub(super) struct Disk {
-    folder: OpenFolder,
+    dir: OpenDirectory,
     /// The number of blocks after which a new file is begun.
     segment_blocks: u32,
     newest: Newest,
@@ -155,15 +155,15 @@ impl Writing {
 }
 
 impl Disk {
-    /// Opens the log in `folder`, or creates an empty log. A new file is begun when the newest reaches `segment_bytes`.
-    pub(super) fn open(folder: &Path, segment_bytes: u64) -> Result<(Self, OpenedLog), Fault> {
-        lmdb::make_folder(folder)?;
-        let numbers = segment::find(folder)?;
-        check_names(folder, &numbers)?;
-        lmdb::sync_existing_names(folder)?;
-        let Replay { mut index, values, end, level } = Replay::of(folder, &numbers)?;
+    /// Opens the log in `dir`, or creates an empty log. A new file is begun when the newest reaches `segment_bytes`.
+    pub(super) fn open(dir: &Path, segment_bytes: u64) -> Result<(Self, OpenedLog), Fault> {
+        lmdb::make_directory(dir)?;
+        let numbers = segment::find(dir)?;
+        check_names(dir, &numbers)?;
+        lmdb::sync_existing_names(dir)?;
+        let Replay { mut index, values, end, level } = Replay::of(dir, &numbers)?;
         // Remove a half-created file (`draft`) only after the replay: a log in an unsupported format must not change.
-        segment::remove_draft(folder)?;
+        segment::remove_draft(dir)?;
         let last = last_entry(&index, &values)?;
         let next = index.next();
         let mut tail = end.as_ref();
@@ -175,12 +175,12 @@ impl Disk {
             // the page cache only. A sync alone would not write it, because a failed sync marks the pages as clean.
             newest.segment.rewrite(*last..newest.block)?;
         }
-        let folder = OpenFolder::open(folder)?;
+        let dir = OpenDirectory::open(dir)?;
         let newest = match end {
             Some(End { newest, is_torn: false, .. }) => newest,
             end => {
                 let before = end.as_ref().map(|end| &end.newest);
-                let newest = begin(&folder, before, next, level, &values)?;
+                let newest = begin(&dir, before, next, level, &values)?;
                 index.take(IndexChange::Segment(Arc::clone(&newest.segment)));
                 newest
             }
@@ -189,16 +189,8 @@ impl Disk {
         let blocks = (segment_bytes / BLOCK_BYTES as u64).max(SEGMENT_BLOCKS_MIN);
         let segment_blocks = u32::try_from(blocks).unwrap_or(u32::MAX);
         let overfull = LoggedCondition::new(Duration::ZERO);
-        let mut disk = Self {
-            folder,
-            segment_blocks,
-            newest,
-            values,
-            next,
-            has_spare: false,
-            level,
-            overfull,
-        };
+        let mut disk =
+            Self { dir, segment_blocks, newest, values, next, has_spare: false, level, overfull };
         disk.remove(index.release())?;
         let values = disk.values.clone();
         Ok((disk, OpenedLog { index, last, values, level }))
@@ -212,7 +204,7 @@ impl Disk {
         is_closing: impl Fn() -> bool,
     ) -> Result<Vec<IndexChange>, Fault> {
         #[cfg(test)]
-        super::tests::seam::before_write(self.folder.path())?;
+        super::tests::seam::before_write(self.dir.path())?;
         let Writing { content, mut steps, values, level } = writing;
         let blocks = block::count(content.len()) as u32;
         let is_full = self.newest.block + blocks > self.segment_blocks && self.newest.batch > 2;
@@ -271,9 +263,9 @@ impl Disk {
 
     /// Creates the next segment file, which follows the currently newest file.
     fn next_file(&self) -> Result<Newest, Fault> {
-        // Fail if the log's folder was replaced on the disk, so that no file is created in the other folder.
+        // Fail if the log's directory was replaced on the disk, so that no file is created in the other directory.
         self.newest.segment.known_file().check()?;
-        begin(&self.folder, Some(&self.newest), self.next, self.level, &self.values)
+        begin(&self.dir, Some(&self.newest), self.next, self.level, &self.values)
     }
 
     /// Like `next_file`, but returns `None` while the process has no free file descriptor.
@@ -298,9 +290,9 @@ impl Disk {
             if self.has_spare || Arc::strong_count(&segment) > 1 {
                 segment.remove()?;
                 // Sync after each removal, so that a crash never leaves a gap in the numbers of the files.
-                self.folder.sync()?;
+                self.dir.sync()?;
             } else {
-                segment.recycle(&self.folder)?;
+                segment.recycle(&self.dir)?;
                 self.has_spare = true;
             }
         }
@@ -310,7 +302,7 @@ impl Disk {
 
 /// Creates the segment file that follows `before`. Its first batch repeats all stored values, such as the vote.
 fn begin(
-    folder: &OpenFolder,
+    dir: &OpenDirectory,
     before: Option<&Newest>,
     next: u64,
     level: Level,
@@ -321,26 +313,26 @@ fn begin(
     record::write_begin(next, blocks, &mut content);
     values.iter().for_each(|(name, value)| record::write_value(*name, value, &mut content));
     let number = number.checked_add(1).ok_or_else(|| {
-        let folder = folder.path().display();
-        Fault::corrupt(format!("{folder}: the numbers of the log files are used up"))
+        let dir = dir.path().display();
+        Fault::corrupt(format!("{dir}: the numbers of the log files are used up"))
     })?;
-    let segment = Arc::new(Segment::make(folder, number, level, &content)?);
+    let segment = Arc::new(Segment::make(dir, number, level, &content)?);
     let size = segment.blocks()?;
     Ok(Newest { segment, block: 1 + block::count(content.len()) as u32, batch: 2, size })
 }
 
 /// Checks that the files are numbered without a gap. Refuses a log of format 1, which is an LMDB file.
-fn check_names(folder: &Path, numbers: &[u32]) -> Result<(), Fault> {
-    if folder.join("data.mdb").exists() {
-        let folder = folder.display();
+fn check_names(dir: &Path, numbers: &[u32]) -> Result<(), Fault> {
+    if dir.join("data.mdb").exists() {
+        let dir = dir.display();
         return Err(Fault::format(format!(
-            "{folder} has a log of format 1, and this version knows 2"
+            "{dir} has a log of format 1, and this version knows 2"
         )));
     }
     let gap = numbers.windows(2).find(|pair| pair[0].checked_add(1) != Some(pair[1]));
     gap.map_or(Ok(()), |pair| {
-        let folder = folder.display();
-        Err(Fault::corrupt(format!("{folder}: the log file after number {} is missing", pair[0])))
+        let dir = dir.display();
+        Err(Fault::corrupt(format!("{dir}: the log file after number {} is missing", pair[0])))
     })
 }
 
@@ -369,10 +361,10 @@ struct End {
 }
 
 impl Replay {
-    fn of(folder: &Path, numbers: &[u32]) -> Result<Self, Fault> {
+    fn of(dir: &Path, numbers: &[u32]) -> Result<Self, Fault> {
         let mut replay = Self::default();
         for number in numbers {
-            replay.segment(&Arc::new(Segment::open(folder, *number)?))?;
+            replay.segment(&Arc::new(Segment::open(dir, *number)?))?;
         }
         Ok(replay)
     }

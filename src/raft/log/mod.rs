@@ -84,7 +84,7 @@ pub(crate) struct LogStore {
 
 #[derive(Debug)]
 struct Inner {
-    folder: PathBuf,
+    dir: PathBuf,
     shared: Arc<Mutex<SharedLog>>,
     writer: Worker<LogJob>,
     flushed: watch::Receiver<Flushed>,
@@ -184,20 +184,20 @@ struct Pending {
 }
 
 impl LogStore {
-    /// Opens the log in `folder`, or creates an empty one, in files of about `segment_bytes`. The caller must hold the
-    /// lock of the data folder.
-    pub(crate) fn open(folder: &Path, segment_bytes: u64) -> Result<Self, Fault> {
-        let (disk, found) = Disk::open(folder, segment_bytes)?;
+    /// Opens the log in `dir`, or creates an empty one, in files of about `segment_bytes`. The caller must hold the
+    /// lock of the data directory.
+    pub(crate) fn open(dir: &Path, segment_bytes: u64) -> Result<Self, Fault> {
+        let (disk, found) = Disk::open(dir, segment_bytes)?;
         let level = found.level;
         let shared = Arc::new(Mutex::new(SharedLog::of(found)?));
         let (sender, flushed) = watch::channel(Flushed::default());
         let (alive, ended) = mpsc::channel();
         let writer = writer::writer(disk, Arc::clone(&shared), sender, alive);
         let writer = Worker::spawn("quorate-log", writer)?;
-        let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+        let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
         Ok(Self {
             inner: Arc::new(Inner {
-                folder,
+                dir,
                 shared,
                 writer,
                 flushed,
@@ -213,7 +213,7 @@ impl LogStore {
         failed.unwrap_or_else(|| self.inner.writer.cause())
     }
 
-    /// Drops this handle, then waits until all clones are dropped and the writer thread has ended, so that the folder
+    /// Drops this handle, then waits until all clones are dropped and the writer thread has ended, so that the directory
     /// can be opened again. Returns whether that happened within `limit`.
     pub(crate) fn close(self, limit: Duration) -> bool {
         let ended = Arc::clone(&self.inner.ended);
@@ -245,9 +245,9 @@ impl LogStore {
         self.shared().meters = meters;
     }
 
-    /// The folder of the log's files.
-    pub(crate) fn folder(&self) -> &Path {
-        &self.inner.folder
+    /// The directory of the log's files.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.inner.dir
     }
 
     /// The longest time that an append has waited for the disk since this function was last called. An append that
@@ -304,7 +304,7 @@ impl LogStore {
         })
     }
 
-    /// Keeps `what` alive until the writer thread ends. Used for the lock of the data folder: if the lock were released
+    /// Keeps `what` alive until the writer thread ends. Used for the lock of the data directory: if the lock were released
     /// earlier, another process could open the log while this thread still writes to it.
     pub(crate) fn hold(&self, what: Arc<dyn Send + Sync>) -> Result<(), Fault> {
         self.submit(&mut self.shared(), |_| LogJob::Hold { what }).map(drop)
@@ -422,7 +422,7 @@ impl LogStore {
         };
         point(Point::LogRead);
         #[cfg(test)]
-        tests::seam::before_read(&self.inner.folder);
+        tests::seam::before_read(&self.inner.dir);
         disk::read(&on_disk, |entry| batch.take(entry))?;
         Ok(batch.followed_by(in_memory))
     }

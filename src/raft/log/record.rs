@@ -22,7 +22,7 @@ pub(crate) enum Meta {
     Vote = 1,
     Committed = 2,
     Purged = 3,
-    /// The incarnation: a random number that identifies this data folder, drawn when the folder was made.
+    /// The incarnation: a random number that identifies this data directory, drawn when the directory was made.
     Identity = 4,
     /// The founding record, which lists the members that created the group. Only founding members store this value.
     Founding = 5,

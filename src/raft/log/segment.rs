@@ -26,7 +26,7 @@ use crate::api::level::Level;
 use crate::codec::buffers::with_scratch;
 use crate::error::Fault;
 use crate::fault::{Point, point};
-use crate::lmdb::{self, KnownFile, OpenFolder};
+use crate::lmdb::{self, KnownFile, OpenDirectory};
 use bytes::Bytes;
 use std::fs::{self, File};
 use std::io;
@@ -71,12 +71,12 @@ impl Segment {
     /// Creates a segment with its first batch, atomically. Reuses the file `draft` if it exists. `level` decides the
     /// format number in the header (see `FIRST_FORMAT`). If no file descriptor is free, this fails and changes nothing.
     pub(super) fn make(
-        folder: &OpenFolder,
+        dir: &OpenDirectory,
         number: u32,
         level: Level,
         content: &[u8],
     ) -> Result<Self, Fault> {
-        let (draft, path) = (folder.path().join(DRAFT), folder.path().join(name(number)));
+        let (draft, path) = (dir.path().join(DRAFT), dir.path().join(name(number)));
         let tried = lmdb::cannot("make", &path);
         let mut bytes = head(number, level).to_vec();
         block::write(number, 1, 1, content, &mut bytes);
@@ -88,14 +88,14 @@ impl Segment {
         lmdb::sync_file(&file).map_err(tried)?;
         fs::rename(&draft, &path).map_err(tried)?;
         point(Point::SegmentRenamed);
-        folder.sync()?;
+        dir.sync()?;
         Ok(Self { number, known: KnownFile::at(&path), path, file })
     }
 
     /// Opens a segment and syncs it. The process that wrote the file may have ended before it could sync, and this
     /// process will treat everything in the file as durable.
-    pub(super) fn open(folder: &Path, number: u32) -> Result<Self, Fault> {
-        let path = folder.join(name(number));
+    pub(super) fn open(dir: &Path, number: u32) -> Result<Self, Fault> {
+        let path = dir.join(name(number));
         let tried = lmdb::cannot("open", &path);
         let file = File::options().read(true).write(true).open(&path).map_err(tried)?;
         lmdb::sync_file(&file).map_err(tried)?;
@@ -104,11 +104,11 @@ impl Segment {
 
     /// Renames the file to `draft`, for reuse by a later segment. Returns when the rename is on the disk: otherwise a
     /// crash could leave the later segment's content under this segment's name.
-    pub(super) fn recycle(&self, folder: &OpenFolder) -> Result<(), Fault> {
+    pub(super) fn recycle(&self, dir: &OpenDirectory) -> Result<(), Fault> {
         let tried = lmdb::cannot("rename", &self.path);
-        fs::rename(&self.path, folder.path().join(DRAFT)).map_err(tried)?;
+        fs::rename(&self.path, dir.path().join(DRAFT)).map_err(tried)?;
         point(Point::SegmentRecycled);
-        folder.sync()
+        dir.sync()
     }
 
     /// Removes the file. Readers that have it open can still read it.
@@ -381,8 +381,8 @@ pub(super) fn name(number: u32) -> String {
 }
 
 /// Removes the file `draft`, if an earlier process has left it behind.
-pub(super) fn remove_draft(folder: &Path) -> Result<(), Fault> {
-    let draft = folder.join(DRAFT);
+pub(super) fn remove_draft(dir: &Path) -> Result<(), Fault> {
+    let draft = dir.join(DRAFT);
     match fs::remove_file(&draft) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(lmdb::cannot("remove", &draft)(error))
@@ -391,11 +391,11 @@ pub(super) fn remove_draft(folder: &Path) -> Result<(), Fault> {
     }
 }
 
-/// The numbers of the segments in a folder, in ascending order.
-pub(super) fn find(folder: &Path) -> Result<Vec<u32>, Fault> {
-    let tried = lmdb::cannot("read", folder);
+/// The numbers of the segments in a directory, in ascending order.
+pub(super) fn find(dir: &Path) -> Result<Vec<u32>, Fault> {
+    let tried = lmdb::cannot("read", dir);
     let mut numbers = Vec::new();
-    for entry in fs::read_dir(folder).map_err(tried)? {
+    for entry in fs::read_dir(dir).map_err(tried)? {
         let entry = entry.map_err(tried)?;
         let text = entry.file_name();
         let text = text.to_string_lossy();

@@ -41,10 +41,10 @@ pub(crate) mod seam {
 
     static SEAMS: LazyLock<Mutex<BTreeMap<PathBuf, Arc<Seam>>>> = LazyLock::new(Mutex::default);
 
-    /// The test controls for the disk of the log in `folder`.
-    pub(crate) fn of(folder: &Path) -> Arc<Seam> {
-        let folder = folder.canonicalize().unwrap();
-        SEAMS.lock().unwrap().entry(folder).or_default().clone()
+    /// The test controls for the disk of the log in `dir`.
+    pub(crate) fn of(dir: &Path) -> Arc<Seam> {
+        let dir = dir.canonicalize().unwrap();
+        SEAMS.lock().unwrap().entry(dir).or_default().clone()
     }
 
     impl Seam {
@@ -60,22 +60,22 @@ pub(crate) mod seam {
     }
 
     /// Called by a reader after it has located the entries, and before it reads them from the disk.
-    pub(in super::super) fn before_read(folder: &Path) {
-        let Some(seam) = find(folder) else { return };
+    pub(in super::super) fn before_read(dir: &Path) {
+        let Some(seam) = find(dir) else { return };
         let interruption = seam.interruption.lock().unwrap().take();
         if let Some(interruption) = interruption {
             interruption();
         }
     }
 
-    fn find(folder: &Path) -> Option<Arc<Seam>> {
-        let folder = folder.canonicalize().ok()?;
-        SEAMS.lock().unwrap().get(&folder).cloned()
+    fn find(dir: &Path) -> Option<Arc<Seam>> {
+        let dir = dir.canonicalize().ok()?;
+        SEAMS.lock().unwrap().get(&dir).cloned()
     }
 
     /// Called by the writer thread before it writes a batch.
-    pub(in super::super) fn before_write(folder: &Path) -> Result<(), Fault> {
-        let Some(seam) = find(folder) else { return Ok(()) };
+    pub(in super::super) fn before_write(dir: &Path) -> Result<(), Fault> {
+        let Some(seam) = find(dir) else { return Ok(()) };
         let disk = seam.disk.lock().unwrap();
         let disk = seam.changed.wait_while(disk, |disk| *disk == Disk::Holds).unwrap();
         match *disk {
@@ -111,30 +111,30 @@ fn vote(term: u64) -> Vote {
     Vote { leader_id: RaftLeaderId::new(term, 1), committed: true }
 }
 
-/// Opens an empty log in a new folder.
+/// Opens an empty log in a new directory.
 pub(crate) fn empty_log(segment_bytes: u64) -> (TempDir, LogStore) {
-    let folder = tempfile::tempdir().unwrap();
-    let log = LogStore::open(folder.path(), segment_bytes).unwrap();
-    (folder, log)
+    let dir = tempfile::tempdir().unwrap();
+    let log = LogStore::open(dir.path(), segment_bytes).unwrap();
+    (dir, log)
 }
 
 fn close(log: LogStore) {
     assert!(log.close(Duration::from_secs(10)), "a handle leaked");
 }
 
-/// Closes every handle and opens the folder again.
-fn reopen(log: LogStore, folder: &TempDir) -> LogStore {
+/// Closes every handle and opens the directory again.
+fn reopen(log: LogStore, dir: &TempDir) -> LogStore {
     close(log);
-    LogStore::open(folder.path(), SEGMENT).unwrap()
+    LogStore::open(dir.path(), SEGMENT).unwrap()
 }
 
-/// Loses all writes that have not reached the disk, and opens the folder again.
-fn crash(log: LogStore, folder: &TempDir) -> LogStore {
-    let seam = seam::of(folder.path());
+/// Loses all writes that have not reached the disk, and opens the directory again.
+fn crash(log: LogStore, dir: &TempDir) -> LogStore {
+    let seam = seam::of(dir.path());
     seam.set(seam::Disk::Crashed);
     close(log);
     seam.set(seam::Disk::Works);
-    LogStore::open(folder.path(), SEGMENT).unwrap()
+    LogStore::open(dir.path(), SEGMENT).unwrap()
 }
 
 /// Waits until an entry is on the disk.
@@ -158,7 +158,7 @@ async fn all(log: &mut LogStore) -> Vec<(u64, u64)> {
 
 #[tokio::test]
 async fn vote_entries_purge_and_commit_index_survive_reopening() {
-    let (folder, mut log) = empty_log(SEGMENT);
+    let (dir, mut log) = empty_log(SEGMENT);
     log.save_vote(&vote(3)).await.unwrap();
     append(&mut log, blanks(1, 0..10)).await.await.unwrap().unwrap();
     log.truncate_after(Some(at(1, 6))).await.unwrap();
@@ -167,7 +167,7 @@ async fn vote_entries_purge_and_commit_index_survive_reopening() {
     log.save_committed(Some(at(2, 7))).await.unwrap();
     log.flush().await.unwrap();
 
-    let mut log = reopen(log, &folder);
+    let mut log = reopen(log, &dir);
     assert_eq!(log.read_vote().await.unwrap(), Some(vote(3)));
     assert_eq!(log.read_committed().await.unwrap(), Some(at(2, 7)));
     let state = log.get_log_state().await.unwrap();
@@ -177,8 +177,8 @@ async fn vote_entries_purge_and_commit_index_survive_reopening() {
 
 #[tokio::test]
 async fn entries_are_readable_at_once_and_acknowledged_after_the_fsync() {
-    let (folder, mut log) = empty_log(SEGMENT);
-    let seam = seam::of(folder.path());
+    let (dir, mut log) = empty_log(SEGMENT);
+    let seam = seam::of(dir.path());
     seam.set(seam::Disk::Holds);
     let mut answer = append(&mut log, blanks(1, 0..3)).await;
     assert_eq!(all(&mut log).await.len(), 3);
@@ -194,14 +194,14 @@ async fn entries_are_readable_at_once_and_acknowledged_after_the_fsync() {
 
 #[tokio::test]
 async fn a_crash_loses_only_entries_that_were_not_acknowledged() {
-    let (folder, mut log) = empty_log(SEGMENT);
+    let (dir, mut log) = empty_log(SEGMENT);
     log.save_vote(&vote(1)).await.unwrap();
     append(&mut log, blanks(1, 0..3)).await.await.unwrap().unwrap();
-    seam::of(folder.path()).set(seam::Disk::Holds);
+    seam::of(dir.path()).set(seam::Disk::Holds);
     let lost = append(&mut log, blanks(1, 3..5)).await;
     log.truncate_after(Some(at(1, 3))).await.unwrap();
 
-    let mut log = crash(log, &folder);
+    let mut log = crash(log, &dir);
     assert!(!matches!(lost.await, Ok(Ok(()))), "it was never on the disk");
     assert_eq!(all(&mut log).await, [(1, 0), (1, 1), (1, 2)]);
     assert_eq!(log.read_vote().await.unwrap(), Some(vote(1)));
@@ -211,11 +211,11 @@ async fn a_crash_loses_only_entries_that_were_not_acknowledged() {
 async fn after_a_crash_the_log_never_has_a_write_without_all_earlier_writes() {
     // Crash after each number of written jobs. The disk must never hold a job without all earlier jobs.
     for written in 0..6 {
-        let (folder, mut log) = empty_log(SEGMENT);
+        let (dir, mut log) = empty_log(SEGMENT);
         for step in 0..6 {
             if step == written {
                 log.flush().await.unwrap();
-                seam::of(folder.path()).set(seam::Disk::Holds);
+                seam::of(dir.path()).set(seam::Disk::Holds);
             }
             match step {
                 0 => drop(append(&mut log, blanks(1, 0..4)).await),
@@ -226,7 +226,7 @@ async fn after_a_crash_the_log_never_has_a_write_without_all_earlier_writes() {
                 _ => log.purge(at(1, 0)).await.unwrap(),
             }
         }
-        let mut log = crash(log, &folder);
+        let mut log = crash(log, &dir);
         let entries = match written {
             0 => vec![],
             1 | 2 => vec![(1, 0), (1, 1), (1, 2), (1, 3)],
@@ -246,25 +246,25 @@ async fn after_a_crash_the_log_never_has_a_write_without_all_earlier_writes() {
 
 #[tokio::test]
 async fn when_flushed_waits_for_the_replacement_of_a_truncated_entry() {
-    let (folder, mut log) = empty_log(SEGMENT);
+    let (dir, mut log) = empty_log(SEGMENT);
     append(&mut log, blanks(3, 0..9)).await.await.unwrap().unwrap();
-    seam::of(folder.path()).set(seam::Disk::Holds);
+    seam::of(dir.path()).set(seam::Disk::Holds);
     log.truncate_after(Some(at(3, 4))).await.unwrap();
     // The disk still has the old entry at index 5, whose term is even higher than that of its replacement.
     let _answer = append(&mut log, blanks(2, 5..6)).await;
     assert!(futures::poll!(std::pin::pin!(flushed(&log, 5))).is_pending());
     assert!(futures::poll!(std::pin::pin!(flushed(&log, 4))).is_ready());
-    seam::of(folder.path()).set(seam::Disk::Works);
+    seam::of(dir.path()).set(seam::Disk::Works);
     flushed(&log, 5).await.unwrap();
 }
 
 #[tokio::test]
 async fn after_a_failed_write_all_later_jobs_fail_even_if_the_disk_recovers() {
-    let (folder, mut log) = empty_log(SEGMENT);
-    seam::of(folder.path()).set(seam::Disk::Fails);
+    let (dir, mut log) = empty_log(SEGMENT);
+    seam::of(dir.path()).set(seam::Disk::Fails);
     let error = append(&mut log, blanks(1, 0..1)).await.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("the disk fails"), "{error}");
-    seam::of(folder.path()).set(seam::Disk::Works);
+    seam::of(dir.path()).set(seam::Disk::Works);
     assert!(log.save_vote(&vote(1)).await.is_err());
     let error = flushed(&log, 0).await.unwrap_err();
     assert!(error.to_string().contains("the disk fails"), "{error}");
@@ -272,8 +272,8 @@ async fn after_a_failed_write_all_later_jobs_fail_even_if_the_disk_recovers() {
 
 #[tokio::test]
 async fn appends_that_queue_up_during_a_slow_write_share_one_fsync() {
-    let (folder, mut log) = empty_log(SEGMENT);
-    let seam = seam::of(folder.path());
+    let (dir, mut log) = empty_log(SEGMENT);
+    let seam = seam::of(dir.path());
     let blocks = |log: &LogStore| log.bytes() / block::BLOCK_BYTES as u64;
     seam.set(seam::Disk::Holds);
     let before = blocks(&log);
@@ -313,7 +313,7 @@ async fn aged_entries_leave_the_memory_only_if_they_are_on_the_disk() {
 
 #[tokio::test]
 async fn old_entries_are_read_from_the_disk_in_bounded_batches() {
-    let (_folder, mut log) = empty_log(4 << 20);
+    let (_dir, mut log) = empty_log(4 << 20);
     for index in 0..100 {
         append(&mut log, vec![put(index, 300 << 10)]).await.await.unwrap().unwrap();
     }
@@ -335,35 +335,35 @@ pub(crate) fn set_format(file: &mut [u8], format: u16) {
 
 #[tokio::test]
 async fn opening_fails_if_a_bit_is_flipped_or_the_format_is_unsupported() {
-    let (folder, mut log) = empty_log(SEGMENT);
+    let (dir, mut log) = empty_log(SEGMENT);
     append(&mut log, blanks(1, 0..3)).await.await.unwrap().unwrap();
     close(log);
-    let path = folder.path().join("log-00000001");
+    let path = dir.path().join("log-00000001");
     let whole = std::fs::read(&path).unwrap();
     let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
     for at in (0..used).step_by(41).chain([used, used + 1, whole.len() - 1]) {
         let mut bytes = whole.clone();
         bytes[at] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
-        let fault = LogStore::open(folder.path(), SEGMENT).unwrap_err().to_string();
+        let fault = LogStore::open(dir.path(), SEGMENT).unwrap_err().to_string();
         assert!(fault.contains("log-00000001: byte"), "byte {at}: {fault}");
     }
 
     let mut newer = whole.clone();
     set_format(&mut newer, 99);
     std::fs::write(&path, &newer).unwrap();
-    let fault = LogStore::open(folder.path(), SEGMENT).unwrap_err();
+    let fault = LogStore::open(dir.path(), SEGMENT).unwrap_err();
     assert!(fault.to_string().contains("format 99"), "{fault}");
     std::fs::write(&path, &whole).unwrap();
-    std::fs::write(folder.path().join("data.mdb"), "").unwrap();
-    let fault = LogStore::open(folder.path(), SEGMENT).unwrap_err();
+    std::fs::write(dir.path().join("data.mdb"), "").unwrap();
+    let fault = LogStore::open(dir.path(), SEGMENT).unwrap_err();
     assert!(fault.to_string().contains("format 1"), "{fault}");
 }
 
 #[tokio::test]
 async fn append_blocks_when_too_many_bytes_are_waiting_for_a_stalled_disk() {
-    let (folder, mut log) = empty_log(4 << 20);
-    seam::of(folder.path()).set(seam::Disk::Holds);
+    let (dir, mut log) = empty_log(4 << 20);
+    seam::of(dir.path()).set(seam::Disk::Holds);
     let mut taken = 0;
     for index in 0..1000 {
         let append = std::pin::pin!(log.append(vec![put(index, 1 << 20)], IOFlushed::noop()));
@@ -373,7 +373,7 @@ async fn append_blocks_when_too_many_bytes_are_waiting_for_a_stalled_disk() {
         taken += 1 << 20;
     }
     assert!((STAGED_BYTES_MAX..STAGED_BYTES_MAX + (2 << 20)).contains(&taken), "{taken}");
-    seam::of(folder.path()).set(seam::Disk::Works);
+    seam::of(dir.path()).set(seam::Disk::Works);
     log.flush().await.unwrap();
     assert!(log.shared().tail_bytes <= TAIL_BYTES_KEPT + (2 << 20), "the memory is released");
 }
@@ -382,10 +382,10 @@ async fn append_blocks_when_too_many_bytes_are_waiting_for_a_stalled_disk() {
 async fn a_read_returns_the_old_entries_if_the_log_is_truncated_or_purged_meanwhile() {
     let old: Vec<_> = (0..8).map(|index| (1, index)).collect();
     for cut in ["replaced", "truncated", "purged"] {
-        let (folder, mut log) = empty_log(SEGMENT);
+        let (dir, mut log) = empty_log(SEGMENT);
         append(&mut log, blanks(1, 0..6)).await.await.unwrap().unwrap();
         // After the reopening, memory holds only the entries that are appended from here on.
-        let mut log = reopen(log, &folder);
+        let mut log = reopen(log, &dir);
         append(&mut log, blanks(1, 6..8)).await.await.unwrap().unwrap();
         let (mut other, runtime) = (log.clone(), tokio::runtime::Handle::current());
         let interrupt = async move {
@@ -398,7 +398,7 @@ async fn a_read_returns_the_old_entries_if_the_log_is_truncated_or_purged_meanwh
             }
             other.flush().await.unwrap();
         };
-        seam::of(folder.path()).interrupt_read(move || {
+        seam::of(dir.path()).interrupt_read(move || {
             std::thread::scope(|scope| {
                 scope.spawn(|| runtime.block_on(interrupt)).join().unwrap();
             });
@@ -410,8 +410,8 @@ async fn a_read_returns_the_old_entries_if_the_log_is_truncated_or_purged_meanwh
 }
 
 /// The names and contents of a log's files, oldest first.
-fn files(folder: &TempDir) -> Vec<(std::path::PathBuf, Vec<u8>)> {
-    let paths = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
+fn files(dir: &TempDir) -> Vec<(std::path::PathBuf, Vec<u8>)> {
+    let paths = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> =
         paths.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect();
     files.sort();
@@ -429,31 +429,31 @@ fn put(index: u64, bytes: usize) -> Entry {
 /// the batch was never acknowledged, so the log must open without it.
 #[tokio::test]
 async fn a_partly_written_last_batch_is_ignored_and_never_overwritten() {
-    let (folder, mut log) = empty_log(SEGMENT);
+    let (dir, mut log) = empty_log(SEGMENT);
     append(&mut log, blanks(1, 0..3)).await.await.unwrap().unwrap();
     let before = log.bytes() as usize;
     append(&mut log, vec![put(3, 2000)]).await.await.unwrap().unwrap();
     let after = log.bytes() as usize;
     close(log);
-    let (path, whole) = files(&folder).pop().unwrap();
+    let (path, whole) = files(&dir).pop().unwrap();
     let blocks = (after - before) / block::BLOCK_BYTES;
     assert_eq!(blocks, 5);
     for kept in 0..(1 << blocks) - 1 {
-        std::fs::remove_dir_all(folder.path()).unwrap();
-        std::fs::create_dir(folder.path()).unwrap();
+        std::fs::remove_dir_all(dir.path()).unwrap();
+        std::fs::create_dir(dir.path()).unwrap();
         let mut torn = whole.clone();
         for block in (0..blocks).filter(|block| kept & 1 << block == 0) {
             let begin = before + block * block::BLOCK_BYTES;
             torn[begin..begin + block::BLOCK_BYTES].fill(0);
         }
         std::fs::write(&path, &torn).unwrap();
-        let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+        let mut log = LogStore::open(dir.path(), SEGMENT).unwrap();
         assert_eq!(all(&mut log).await, [(1, 0), (1, 1), (1, 2)], "{kept:b}");
         append(&mut log, blanks(2, 3..5)).await.await.unwrap().unwrap();
-        let mut log = reopen(log, &folder);
+        let mut log = reopen(log, &dir);
         assert_eq!(all(&mut log).await, [(1, 0), (1, 1), (1, 2), (2, 3), (2, 4)], "{kept:b}");
         close(log);
-        assert!(kept == 0 || files(&folder)[0].1 == torn, "the torn batch is not overwritten");
+        assert!(kept == 0 || files(&dir)[0].1 == torn, "the torn batch is not overwritten");
     }
 }
 
@@ -461,18 +461,18 @@ async fn a_partly_written_last_batch_is_ignored_and_never_overwritten() {
 /// was synced. So the log must report damage, and not treat the gap as an interrupted write.
 #[tokio::test]
 async fn opening_fails_if_a_written_block_is_missing() {
-    let (folder, mut log) = empty_log(SEGMENT);
+    let (dir, mut log) = empty_log(SEGMENT);
     for index in 0..5 {
         append(&mut log, blanks(1, index..index + 1)).await.await.unwrap().unwrap();
     }
     let used = log.bytes() as usize;
     close(log);
-    let (path, whole) = files(&folder).pop().unwrap();
+    let (path, whole) = files(&dir).pop().unwrap();
     for begin in (0..used - block::BLOCK_BYTES).step_by(block::BLOCK_BYTES) {
         let mut lost = whole.clone();
         lost[begin..begin + block::BLOCK_BYTES].fill(0);
         std::fs::write(&path, &lost).unwrap();
-        let fault = LogStore::open(folder.path(), SEGMENT).unwrap_err().to_string();
+        let fault = LogStore::open(dir.path(), SEGMENT).unwrap_err().to_string();
         assert!(fault.contains(&format!("byte {begin}: ")), "{fault}");
     }
 }
@@ -481,7 +481,7 @@ async fn opening_fails_if_a_written_block_is_missing() {
 /// time.
 #[tokio::test]
 async fn a_regularly_purged_log_reuses_its_files_and_keeps_at_most_three() {
-    let (folder, mut log) = empty_log(SEGMENT);
+    let (dir, mut log) = empty_log(SEGMENT);
     log.save_vote(&vote(7)).await.unwrap();
     for index in 0..1000 {
         append(&mut log, vec![put(index, 300)]).await.await.unwrap().unwrap();
@@ -491,33 +491,33 @@ async fn a_regularly_purged_log_reuses_its_files_and_keeps_at_most_three() {
         if index % 250 == 249 {
             // Flush the purge to the disk. Otherwise the writer thread would defer it until the next synced write.
             log.flush().await.unwrap();
-            log = reopen(log, &folder);
+            log = reopen(log, &dir);
             let kept: Vec<_> = (index - 4..=index).map(|index| (1, index)).collect();
             assert_eq!(all(&mut log).await, kept);
             assert_eq!(log.read_vote().await.unwrap(), Some(vote(7)));
         }
         assert!(
-            files(&folder).len() <= 3,
+            files(&dir).len() <= 3,
             "at most the newest file, one older file, and one for reuse"
         );
     }
     assert!(log.bytes() <= 2 * SEGMENT);
-    assert!(files(&folder)[0].0 > folder.path().join("log-00000006"), "{:?}", files(&folder)[0].0);
+    assert!(files(&dir)[0].0 > dir.path().join("log-00000006"), "{:?}", files(&dir)[0].0);
 }
 
 /// Tries two cases: the oldest file is deleted, or the second oldest.
 #[tokio::test]
 async fn opening_fails_if_a_file_is_missing() {
     for missing in 0..2 {
-        let (folder, mut log) = empty_log(16 << 10);
+        let (dir, mut log) = empty_log(16 << 10);
         for index in 0..80 {
             append(&mut log, vec![put(index, 300)]).await.await.unwrap().unwrap();
         }
         close(log);
-        let files = files(&folder);
+        let files = files(&dir);
         assert!(files.len() > 2);
         std::fs::remove_file(&files[missing].0).unwrap();
-        let fault = LogStore::open(folder.path(), 16 << 10).unwrap_err().to_string();
+        let fault = LogStore::open(dir.path(), 16 << 10).unwrap_err().to_string();
         assert!(fault.contains("missing") || fault.contains("lacks entry 0"), "{fault}");
     }
 }
@@ -526,11 +526,11 @@ async fn opening_fails_if_a_file_is_missing() {
 /// entry from memory would still fit.
 #[tokio::test]
 async fn a_size_limited_read_skips_no_entry_between_disk_and_memory() {
-    let (folder, mut log) = empty_log(SEGMENT);
+    let (dir, mut log) = empty_log(SEGMENT);
     let large = |index| put(index, READ_BYTES_MAX / 3);
     append(&mut log, (0..6).map(large).collect()).await.await.unwrap().unwrap();
     // After the reopening, the earlier entries are on the disk only.
-    let mut log = reopen(log, &folder);
+    let mut log = reopen(log, &dir);
     append(&mut log, blanks(1, 6..9)).await.await.unwrap().unwrap();
     for first in 0..9 {
         let found = log.limited_get_log_entries(first, 9).await.unwrap();

@@ -20,7 +20,7 @@ pub(crate) struct Addresses(Arc<watch::Sender<AddressTable>>);
 pub(crate) struct AddressTable {
     /// The address at which the others reach this member. `None` if it has none, or does not know it yet.
     own: Option<String>,
-    /// The members by the incarnation of their data folders.
+    /// The members by the incarnation of their data directories.
     members: VecMap<u64, KnownAddress>,
 }
 

@@ -1,6 +1,6 @@
 //! Decides when a leader counts a follower again whose log has lost acknowledged entries.
 //!
-//! Such a *reversion* shows that the follower's folder was put back to an older state. The follower
+//! Such a *reversion* shows that the follower's directory was put back to an older state. The follower
 //! may also have forgotten a vote in a later term. If this leader counted it, the follower could be
 //! in the majorities of two leaders.
 //!

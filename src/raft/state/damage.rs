@@ -84,12 +84,12 @@ mod tests {
 
     /// The state of a group that has `voters` voters now, and had five before.
     fn of(voters: u64) -> (tempfile::TempDir, Arc<State>) {
-        let (folder, state) = empty_state();
+        let (dir, state) = empty_state();
         for (index, voters) in (1..).zip([5, voters]) {
             let body = EntryBody::Membership(members(&[voters]).to_bytes());
             state.apply_for_test(&[entry_with(index, body)]);
         }
-        (folder, state)
+        (dir, state)
     }
 
     #[tokio::test]
@@ -99,13 +99,13 @@ mod tests {
         for (fault, voters, is_end) in
             [(damaged(), 3, true), (damaged(), 1, false), (other(), 3, true), (other(), 1, true)]
         {
-            let (_folder, state) = of(voters);
+            let (_dir, state) = of(voters);
             let error = state.report_damage(fault.clone(), &[1]);
             assert_eq!(error.reason(), fault.reason());
             assert_eq!(state.check().is_err(), is_end, "{fault:?} of {voters}");
         }
         // An error about too many concurrent readers is not damage, so the member keeps running.
-        let (_folder, state) = of(3);
+        let (_dir, state) = of(3);
         state.report_damage(Fault::from_reason(Reason::TooManyRequests), &[1]);
         state.check().unwrap();
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! Draft: chunks ─▶ checked rows ─▶ Loaded: complete, verified, on the disk ─▶ CURRENT names it
-//!   └ has a folder of its own, which is removed with it unless CURRENT names it
+//!   └ has a directory of its own, which is removed with it unless CURRENT names it
 //! ```
 //!
 //! Invariant: `CURRENT` never names a state that is not complete and on the disk.
@@ -26,19 +26,19 @@ pub(super) const CLOSING: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub(super) loader: SnapshotLoader,
-    pub(super) folder: DraftFolder,
+    pub(super) dir: DraftDirectory,
 }
 
 impl Draft {
-    pub(super) fn new(folder: DraftFolder, map_bytes: usize) -> Result<Self, Fault> {
-        let loader = SnapshotLoader::new(&folder.path, map_bytes)?.with_batch_bytes(LOAD_BYTES);
-        Ok(Self { loader, folder })
+    pub(super) fn new(dir: DraftDirectory, map_bytes: usize) -> Result<Self, Fault> {
+        let loader = SnapshotLoader::new(&dir.path, map_bytes)?.with_batch_bytes(LOAD_BYTES);
+        Ok(Self { loader, dir })
     }
 
     /// Creates a draft while the current state is not open. A repair calls this before the node starts.
     pub(crate) fn beside(generations: &Generations, map_bytes: usize) -> Result<Self, Fault> {
-        let folder = DraftFolder { path: generations.draft(), _receiving: None };
-        Self::new(folder, map_bytes)
+        let dir = DraftDirectory { path: generations.draft(), _receiving: None };
+        Self::new(dir, map_bytes)
     }
 
     pub(crate) fn push(&mut self, chunk: &Bytes) -> Result<(), LoadError> {
@@ -47,7 +47,7 @@ impl Draft {
 
     /// Verifies the complete state and syncs it.
     pub(crate) fn finish(self) -> Result<Loaded, LoadError> {
-        Ok(Loaded { store: self.loader.finish()?, folder: self.folder })
+        Ok(Loaded { store: self.loader.finish()?, dir: self.dir })
     }
 }
 
@@ -55,27 +55,27 @@ impl Draft {
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub(super) store: Store,
-    pub(super) folder: DraftFolder,
+    pub(super) dir: DraftDirectory,
 }
 
-/// A guard that removes a draft's folder when it is dropped, unless [`keep`](Self::keep) was called.
+/// A guard that removes a draft's directory when it is dropped, unless [`keep`](Self::keep) was called.
 #[derive(Debug)]
-pub(super) struct DraftFolder {
+pub(super) struct DraftDirectory {
     pub(super) path: PathBuf,
     /// Set while a snapshot is received, so that no defragmentation begins.
     pub(super) _receiving: Option<CountGuard>,
 }
 
-impl DraftFolder {
+impl DraftDirectory {
     pub(super) fn keep(mut self) -> PathBuf {
         std::mem::take(&mut self.path)
     }
 }
 
-impl Drop for DraftFolder {
+impl Drop for DraftDirectory {
     fn drop(&mut self) {
         if !self.path.as_os_str().is_empty() {
-            // If this fails, the next start removes the folder.
+            // If this fails, the next start removes the directory.
             let _ = lmdb::remove(&self.path);
         }
     }
@@ -84,11 +84,11 @@ impl Drop for DraftFolder {
 impl Loaded {
     /// Closes the state and makes it the current one for the next start.
     pub(crate) fn become_current(self, generations: &Generations) -> Result<(), Fault> {
-        let Self { store, folder } = self;
+        let Self { store, dir } = self;
         if !store.close(CLOSING) {
-            return Err(Fault::already_open(&folder.path));
+            return Err(Fault::already_open(&dir.path));
         }
-        generations.publish(&folder.keep())
+        generations.publish(&dir.keep())
     }
 
     pub(crate) fn view(&self) -> Result<View, Fault> {

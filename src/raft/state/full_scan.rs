@@ -180,7 +180,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_scan_reads_all_rows_and_ends_early_if_the_file_grows_too_much() {
-        let (_folder, state) = empty_state();
+        let (_dir, state) = empty_state();
         put_and_flush(&state, 1..100).await;
         let result = state.scan_rows(state.rows().await.unwrap(), &SMALL).await.unwrap();
         // A large value is read twice: with its key, and as a row of its own.
@@ -195,7 +195,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn several_pending_scan_requests_wake_the_scan_task_only_once() {
-        let (_folder, state) = empty_state();
+        let (_dir, state) = empty_state();
         state.request_scan();
         state.request_scan();
         timeout(SMALL.every, state.scan_requested.notified()).await.unwrap();

@@ -65,7 +65,7 @@ use super::log::LogStore;
 use super::rate_limit::{CountGuard, TransferCounter, TransferLimit};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
+use crate::lmdb::{self, DirectoryLock, ScanMarker, Worker};
 use crate::mvcc::{
     Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
 };
@@ -76,7 +76,7 @@ use crate::util::backoff::random;
 use crate::util::poison::IgnorePoison;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use draft::{Draft, DraftFolder, Loaded};
+use draft::{Draft, DraftDirectory, Loaded};
 use flush_recorder::FlushRecorder;
 use hash_checkpoints::{HashCheckpoints, HashReport};
 use repair_sources::RepairSources;
@@ -136,7 +136,7 @@ impl CompactionSignal {
 #[derive(Debug)]
 pub(crate) struct State {
     /// The newest version of the state. `None` after the shutdown, so that a client that outlives the node does not
-    /// keep the data folder open.
+    /// keep the data directory open.
     version: ArcSwapOption<StateVersion>,
     generations: Generations,
     flush_recorder: FlushRecorder,
@@ -151,8 +151,8 @@ pub(crate) struct State {
     /// damaged LMDB page crashes the process meanwhile, the restarted node finds the marker and checks all pages first.
     /// Without the marker, it would apply the same entries, read the same page, and crash again.
     starting: Mutex<Option<ScanMarker>>,
-    /// The lock of the data folder. It is held until this state is closed, so that no other node opens the folder.
-    held: Mutex<Option<Arc<FolderLock>>>,
+    /// The lock of the data directory. It is held until this state is closed, so that no other node opens the directory.
+    held: Mutex<Option<Arc<DirectoryLock>>>,
     /// The log that the applied entries come from. They are flushed into the tables only after the log has them on the
     /// disk.
     log: Mutex<Option<LogStore>>,
@@ -196,18 +196,18 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Opens the current state in `folder`, or creates an empty one.
-    pub(crate) fn open(folder: &Path, map_bytes: usize) -> Result<Arc<Self>, Fault> {
-        Self::open_with(folder, map_bytes, Store::open)
+    /// Opens the current state in `dir`, or creates an empty one.
+    pub(crate) fn open(dir: &Path, map_bytes: usize) -> Result<Arc<Self>, Fault> {
+        Self::open_with(dir, map_bytes, Store::open)
     }
 
     /// Like [`Self::open`], but opens the tables with `open`.
     fn open_with(
-        folder: &Path,
+        dir: &Path,
         map_bytes: usize,
         open: impl FnOnce(&Path, usize) -> Result<Store, Fault>,
     ) -> Result<Arc<Self>, Fault> {
-        let generations = Generations::open(folder)?;
+        let generations = Generations::open(dir)?;
         let store = open(&generations.current(), map_bytes)?;
         let starting = store.walk();
         // Make the tables durable now: after a crash of the process, their last flush may be in the page cache only.
@@ -267,8 +267,8 @@ impl State {
         }))
     }
 
-    /// Keeps the lock of the data folder for as long as this state can write to it.
-    pub(crate) fn hold(&self, lock: Arc<FolderLock>) {
+    /// Keeps the lock of the data directory for as long as this state can write to it.
+    pub(crate) fn hold(&self, lock: Arc<DirectoryLock>) {
         *self.held.lock().ignore_poison() = Some(lock);
     }
 
@@ -371,17 +371,17 @@ impl State {
     ) -> Result<(), Fault> {
         let (done, result) = oneshot::channel();
         // Do not mark a closed state: the node may have ended while this job was queued, and another node may use the
-        // folder now. Do mark a state that has failed but is still open.
+        // directory now. Do mark a state that has failed but is still open.
         let mark = move |state: &Arc<Self>| {
-            state.change_folder(|| {
+            state.change_directory(|| {
                 if !replaces && state.generations.is_distrusted()? {
                     return Ok(());
                 }
                 state.generations.distrust(&content)
             })
         };
-        // Write the mark on the flush thread. That thread releases the folder's lock only after its queued jobs, so the
-        // folder is still locked during the write.
+        // Write the mark on the flush thread. That thread releases the directory's lock only after its queued jobs, so the
+        // directory is still locked during the write.
         self.send_to_disk(FlushJob::Run(Arc::clone(self), replying(done, mark)))?;
         result.await.unwrap_or_else(|_| Err(self.cause()))
     }
@@ -539,7 +539,7 @@ impl State {
     /// Prepares to receive a snapshot: frees disk space by removing states that were replaced earlier. While the
     /// returned guard lives, a running defragmentation stops at its next step, and no new one begins.
     pub(crate) fn begin_receiving(&self) -> CountGuard {
-        // Take the guard before the snapshot's folder is created: a defragmentation that creates its folder later sees
+        // Take the guard before the snapshot's directory is created: a defragmentation that creates its directory later sees
         // the guard and stops.
         let receiving = self.flush_recorder.receiving();
         if let Err(fault) = self.generations.remove_older() {
@@ -550,8 +550,8 @@ impl State {
     }
 
     pub(crate) fn draft_in(&self, receiving: CountGuard) -> Result<Draft, Fault> {
-        let folder = DraftFolder { path: self.generations.draft(), _receiving: Some(receiving) };
-        Draft::new(folder, self.map_bytes)
+        let dir = DraftDirectory { path: self.generations.draft(), _receiving: Some(receiving) };
+        Draft::new(dir, self.map_bytes)
     }
 
     /// Begins to send this state to member `to`, which repairs its own state with it. Returns the log id of the last
@@ -613,10 +613,10 @@ impl State {
         let _ = self
             .installed
             .fetch_max(core.state_version().applied().map_or(0, |at| at.index), Ordering::Relaxed);
-        // Even if `publish` fails, the folder may have become the current state, so it must not be removed here. The
-        // next start removes the folder unless `CURRENT` names it.
-        let folder = loaded.folder.keep();
-        self.change_folder(|| self.check().and_then(|()| self.generations.publish(&folder)))?;
+        // Even if `publish` fails, the directory may have become the current state, so it must not be removed here. The
+        // next start removes the directory unless `CURRENT` names it.
+        let dir = loaded.dir.keep();
+        self.change_directory(|| self.check().and_then(|()| self.generations.publish(&dir)))?;
         let version = core.state_version();
         let revision = version.revision();
         self.hash_checkpoints().clear();
@@ -656,8 +656,8 @@ impl State {
         let version = self.version.swap(None);
         let held = self.held.lock().ignore_poison().take();
         if let Some((flusher, lock)) = flusher.as_ref().zip(held) {
-            // Let the flush thread release the folder's lock after its queued jobs, which may still write. If the lock
-            // were released here, another node could open the folder before those jobs are done.
+            // Let the flush thread release the directory's lock after its queued jobs, which may still write. If the lock
+            // were released here, another node could open the directory before those jobs are done.
             drop(flusher.send(FlushJob::Free(lock)));
         }
         (applier, flusher, version.map(|version| version.store()))

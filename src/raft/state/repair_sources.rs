@@ -175,9 +175,9 @@ mod tests {
     const AT: LogPosition = LogPosition { term: 1, node: 1, index: 1 };
 
     fn filled() -> (tempfile::TempDir, Arc<State>) {
-        let (folder, state) = empty_state();
+        let (dir, state) = empty_state();
         state.apply_for_test(&[CommittedEntry { position: AT, body: EntryBody::Blank }]);
-        (folder, state)
+        (dir, state)
     }
 
     fn next(state: &State, to: u64, transfer: u64, offset: u64) -> Result<Bytes, LoadError> {
@@ -190,7 +190,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_repair_source_sends_each_chunk_once_and_refuses_requests_out_of_order() {
-        let (_folder, state) = filled();
+        let (_dir, state) = filled();
         assert!(is_malformed(&next(&state, 2, 7, 0)), "the transfer has not begun");
         assert_eq!(state.begin_repair_source(2, 7).await.unwrap(), Some(log_id(AT)));
         assert!(state.sending.is_any(), "the repaired member needs the entries after the state");
@@ -211,7 +211,7 @@ mod tests {
     /// network, or be reading from this member's disk.
     #[tokio::test]
     async fn a_delayed_request_of_a_cancelled_transfer_does_not_affect_the_next_transfer() {
-        let (_folder, state) = filled();
+        let (_dir, state) = filled();
         state.begin_repair_source(2, 7).await.unwrap();
         // Take the reader out, as a request does while it reads from the disk.
         let taken = state.repair_sources.with(2, 7, |source| source.reader.take()).flatten();
@@ -231,7 +231,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_transfer_that_is_pulled_too_slowly_is_cancelled() {
-        let (_folder, state) = filled();
+        let (_dir, state) = filled();
         state.begin_repair_source(2, 7).await.unwrap();
         let late = state.repair_sources.next(2, 7, 0, &RateLimiter::new(SNAPSHOT_RATE).impatient());
         let Err(LoadError::Fault(fault)) = late else { panic!("{late:?}") };
@@ -244,7 +244,7 @@ mod tests {
     /// LMDB reuses no pages during a transfer, so writes could fill the disk if the transfer were not cancelled.
     #[tokio::test]
     async fn transfers_are_cancelled_while_the_file_grows_and_succeed_once_pages_are_reused() {
-        let (_folder, state) = filled();
+        let (_dir, state) = filled();
         *state.pretended.lock().unwrap() = Some(DiskSpace { all: 1 << 30, left: 4 << 20 });
         // Begins a transfer, makes 100 writes, and returns whether the transfer was cancelled.
         let given_up = async |transfer: u64| {
@@ -269,7 +269,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_has_applied_no_entry_offers_no_state_for_a_repair() {
-        let (_folder, state) = empty_state();
+        let (_dir, state) = empty_state();
         assert_eq!(state.begin_repair_source(2, 7).await.unwrap(), None);
         assert!(is_malformed(&next(&state, 2, 7, 0)));
     }
@@ -277,7 +277,7 @@ mod tests {
     /// Sources are limited because each repair source keeps LMDB from reusing pages, which makes the file grow.
     #[tokio::test]
     async fn a_third_repair_source_is_refused_until_idle_sources_are_dropped() {
-        let (_folder, state) = filled();
+        let (_dir, state) = filled();
         for to in [2, 3, 2] {
             state.begin_repair_source(to, 7).await.unwrap();
         }

@@ -308,9 +308,9 @@ mod tests {
         Entry::new(log_id(LogPosition { term: 1, node: 1, index }), payload)
     }
 
-    fn open(folder: &Path) -> (LogStore, StateMachine) {
-        let log = LogStore::open(&folder.join("raft"), 64 << 20).unwrap();
-        let state = State::open(folder, 64 << 20).unwrap();
+    fn open(dir: &Path) -> (LogStore, StateMachine) {
+        let log = LogStore::open(&dir.join("raft"), 64 << 20).unwrap();
+        let state = State::open(dir, 64 << 20).unwrap();
         (log.clone(), StateMachine::new(state, Some(log)))
     }
 
@@ -324,9 +324,9 @@ mod tests {
     /// flush waits for the log; reads and writes do not.
     #[tokio::test]
     async fn applied_entries_reach_the_tables_only_after_the_log_is_on_disk() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut log, mut machine) = open(folder.path());
-        let seam = seam::of(&folder.path().join("raft"));
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(dir.path());
+        let seam = seam::of(&dir.path().join("raft"));
         seam.set(seam::Disk::Holds);
         log.append([put(0), put(1)], IOFlushed::noop()).await.unwrap();
         apply(&mut machine, vec![put(0), put(1)]).await.unwrap();
@@ -344,9 +344,9 @@ mod tests {
 
     #[tokio::test]
     async fn after_a_failed_log_write_every_flush_of_the_state_fails() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut log, mut machine) = open(folder.path());
-        seam::of(&folder.path().join("raft")).set(seam::Disk::Fails);
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(dir.path());
+        seam::of(&dir.path().join("raft")).set(seam::Disk::Fails);
         log.append([put(0)], IOFlushed::noop()).await.unwrap();
         let _ = apply(&mut machine, vec![put(0)]).await;
         // The first flush and every later one report the failed write.
@@ -358,8 +358,8 @@ mod tests {
 
     #[tokio::test]
     async fn applying_an_entry_after_a_gap_in_the_log_indexes_fails() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut log, mut machine) = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(dir.path());
         log.append([put(0), put(1), put(2)], IOFlushed::noop()).await.unwrap();
         apply(&mut machine, vec![put(0)]).await.unwrap();
         assert!(apply(&mut machine, vec![put(2)]).await.is_err());
@@ -369,8 +369,8 @@ mod tests {
     /// A follower will need the entries that follow its snapshot. But a log above its size limit is purged anyway.
     #[tokio::test]
     async fn the_log_is_not_purged_while_a_snapshot_is_sent_unless_it_is_too_large() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut log, mut machine) = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(dir.path());
         machine.state.log_bytes_max.store(1 << 30, Ordering::Relaxed);
         log.append([put(0)], IOFlushed::noop()).await.unwrap();
         apply(&mut machine, vec![put(0)]).await.unwrap();
@@ -388,8 +388,8 @@ mod tests {
     /// The member that installs the snapshot deletes its old state.
     #[tokio::test]
     async fn an_installed_snapshot_equals_its_source() {
-        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let (mut log, mut source) = open(folders[0].path());
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (mut log, mut source) = open(dirs[0].path());
         log.append((0..50).map(put), IOFlushed::noop()).await.unwrap();
         apply(&mut source, (0..40).map(put).collect()).await.unwrap();
         let mut builder = source.get_snapshot_builder().await;
@@ -397,7 +397,7 @@ mod tests {
         let snapshot = builder.build_snapshot().await.unwrap();
         assert_eq!(snapshot.meta.last_log_id.map(|id| id.index), Some(39));
 
-        let (log, mut target) = open(folders[1].path());
+        let (log, mut target) = open(dirs[1].path());
         target.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
         let view = target.state.view().unwrap();
         assert_eq!(view.applied().map(|at| at.index), Some(39));
@@ -405,24 +405,24 @@ mod tests {
         let (state, limit) = (Arc::clone(&target.state), Duration::from_secs(10));
         drop((view, target));
         assert!(state.close(limit) && log.close(limit));
-        let (_, mut again) = open(folders[1].path());
+        let (_, mut again) = open(dirs[1].path());
         let (applied, _) = again.applied_state().await.unwrap();
         assert_eq!(applied.map(|id| id.index), Some(39), "the installed state survives a restart");
-        let states = std::fs::read_dir(folders[1].path()).unwrap();
+        let states = std::fs::read_dir(dirs[1].path()).unwrap();
         let names = states.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         assert_eq!(names.filter(|name| name.starts_with("state-")).count(), 1);
     }
 
     #[tokio::test]
     async fn a_snapshot_with_wrong_metadata_is_not_installed() {
-        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let (mut log, mut source) = open(folders[0].path());
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (mut log, mut source) = open(dirs[0].path());
         log.append((0..5).map(put), IOFlushed::noop()).await.unwrap();
         apply(&mut source, (0..5).map(put).collect()).await.unwrap();
         source.state.flush().await.unwrap();
         let mut snapshot = source.get_current_snapshot().await.unwrap().unwrap();
         snapshot.meta.last_log_id = Some(put(7).log_id);
-        let (_log, mut target) = open(folders[1].path());
+        let (_log, mut target) = open(dirs[1].path());
         assert!(target.install_snapshot(&snapshot.meta, snapshot.snapshot).await.is_err());
         assert_eq!(target.state.view().unwrap().applied(), None);
     }

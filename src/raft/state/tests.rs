@@ -36,20 +36,19 @@ fn entry(index: u64) -> mvcc::CommittedEntry {
     op_entry(index, Op::put(format!("k{index}"), "v"))
 }
 
-/// Opens an empty state in a new folder.
+/// Opens an empty state in a new directory.
 pub(crate) fn empty_state() -> (TempDir, Arc<State>) {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    (folder, state)
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open_unsynced(dir.path());
+    (dir, state)
 }
 
 impl State {
     /// Opens a state that does not sync its LMDB commits, to speed up tests.
-    pub(crate) fn open_unsynced(folder: &Path) -> Arc<Self> {
-        let open = |folder: &Path, map_bytes| {
-            Store::open_with(folder, map_bytes, crate::lmdb::Sync::Never)
-        };
-        Self::open_with(folder, 256 << 20, open).unwrap()
+    pub(crate) fn open_unsynced(dir: &Path) -> Arc<Self> {
+        let open =
+            |dir: &Path, map_bytes| Store::open_with(dir, map_bytes, crate::lmdb::Sync::Never);
+        Self::open_with(dir, 256 << 20, open).unwrap()
     }
 
     /// Submits entries, and blocks until they are applied.
@@ -117,9 +116,9 @@ pub(super) fn last_flushed(state: &State) -> Option<u64> {
 }
 
 /// Simulates damage on the disk: flips one bit of `value` in the LMDB file of an open state.
-pub(crate) fn damage(folder: &Path, value: &[u8]) {
+pub(crate) fn damage(dir: &Path, value: &[u8]) {
     use std::os::unix::fs::FileExt;
-    let path = folder.join("state-000001/data.mdb");
+    let path = dir.join("state-000001/data.mdb");
     let bytes = std::fs::read(&path).unwrap();
     let at = bytes.windows(value.len()).position(|window| window == value).expect("it is there");
     let file = std::fs::File::options().write(true).open(path).unwrap();
@@ -137,7 +136,7 @@ fn read(state: &State, op: Op) -> TxnOutcome {
 /// Readers see applied entries without a flush. A flush costs a sync of the disk, so it must not follow every entry.
 #[tokio::test]
 async fn applied_entries_are_visible_at_once_and_flushed_on_request() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     state.flush().await.unwrap();
     let before = commits(&state);
     for index in 0..5 {
@@ -167,7 +166,7 @@ async fn applied_entries_are_visible_at_once_and_flushed_on_request() {
 
 #[tokio::test]
 async fn entries_are_applied_and_read_during_a_slow_flush() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     submit(&state, 0..10).await;
     let held = hold_flushing(&state);
     let mut settled = pin!(state.flush());
@@ -192,8 +191,8 @@ async fn entries_are_applied_and_read_during_a_slow_flush() {
 /// crash in the same way. A small state needs no marker, because all its pages are read when it is opened.
 #[tokio::test]
 async fn the_page_scan_marker_stays_until_the_log_found_at_startup_is_applied() {
-    let (folder, state) = empty_state();
-    let walk = folder.path().join("state-000001/WALK");
+    let (dir, state) = empty_state();
+    let walk = dir.path().join("state-000001/WALK");
     assert!(!walk.exists());
     for index in 0..40 {
         let put = Op::put(format!("k{index}"), vec![7; 1 << 20]);
@@ -201,7 +200,7 @@ async fn the_page_scan_marker_stays_until_the_log_found_at_startup_is_applied() 
     }
     state.flush().await.unwrap();
     assert!(state.close(CLOSING));
-    let state = State::open_unsynced(folder.path());
+    let state = State::open_unsynced(dir.path());
     let scan_in_progress = state.store().unwrap().walk();
     let mut started = pin!(state.started(Some(43)));
     submit(&state, 40..43).await;
@@ -213,7 +212,7 @@ async fn the_page_scan_marker_stays_until_the_log_found_at_startup_is_applied() 
     assert!(!walk.exists(), "the log is applied");
     assert!(state.close(CLOSING));
 
-    let state = State::open_unsynced(folder.path());
+    let state = State::open_unsynced(dir.path());
     assert!(walk.exists());
     assert!(state.close(CLOSING));
     assert!(!walk.exists(), "an orderly end removes the marker");
@@ -224,20 +223,20 @@ async fn the_page_scan_marker_stays_until_the_log_found_at_startup_is_applied() 
 #[test]
 fn a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages() {
     const DIES_IN: &str = "QUORATE_DIES_IN";
-    if let Some(folder) = std::env::var_os(DIES_IN) {
-        let open = |folder: &Path, map_bytes| {
-            let store = Store::open_with(folder, map_bytes, lmdb::Sync::Never)?;
-            let path = folder.join("data.mdb");
+    if let Some(dir) = std::env::var_os(DIES_IN) {
+        let open = |dir: &Path, map_bytes| {
+            let store = Store::open_with(dir, map_bytes, lmdb::Sync::Never)?;
+            let path = dir.join("data.mdb");
             let bytes = std::fs::read(&path).unwrap();
             let value = bytes.windows(1000).position(|window| window == [7; 1000]).unwrap();
             let file = std::fs::File::options().write(true).open(path).unwrap();
             file.set_len((value as u64 + (500 << 10)).next_multiple_of(64 << 10)).unwrap();
             Ok(store)
         };
-        drop(State::open_with(Path::new(&folder), 256 << 20, open));
+        drop(State::open_with(Path::new(&dir), 256 << 20, open));
         return;
     }
-    let (folder, state) = empty_state();
+    let (dir, state) = empty_state();
     // Create free pages for the small rows, so that the large value below ends up at the end of the file.
     state.rewrite_for_test(20);
     state.apply_for_test(&[op_entry(20, Op::put("k", vec![7; 1 << 20]))]);
@@ -246,15 +245,15 @@ fn a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages() {
     let name =
         "raft::state::tests::a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages";
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-    let ended = child.args(["--exact", name]).env(DIES_IN, folder.path()).output().unwrap();
+    let ended = child.args(["--exact", name]).env(DIES_IN, dir.path()).output().unwrap();
     assert_eq!(ended.status.code(), None, "the process was not killed: {ended:?}");
-    assert!(folder.path().join("state-000001/WALK").exists());
+    assert!(dir.path().join("state-000001/WALK").exists());
 }
 
 /// A full memtable is flushed without a request, and the apply thread waits if the disk does not keep up.
 #[tokio::test]
 async fn memory_is_bounded_however_slow_the_disk_is() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     let value = Bytes::from(vec![7; 1 << 20]);
     let large = |index| op_entry(index, Op::put("k", value.clone()));
     // `most` is how many entries of 1 MiB fit into memory: two memtables and a full queue. Each memtable can exceed
@@ -288,7 +287,7 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
 /// A compaction starts a flush by itself, and the compacted history is then removed from the tables.
 #[tokio::test]
 async fn a_compaction_is_visible_at_once_and_reaches_the_tables_without_a_flush_request() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     submit(&state, 0..5).await;
     state.flush().await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
@@ -305,7 +304,7 @@ async fn a_compaction_is_visible_at_once_and_reaches_the_tables_without_a_flush_
 /// Callers that wait for a flush get an error, whether they began to wait before or after the panic.
 #[tokio::test]
 async fn all_pending_and_later_flushes_fail_after_a_panic_of_the_flush_thread() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     submit(&state, 0..1).await;
     let panics = state.when_flushed(|_| -> Result<(), Fault> { panic!("the disk is on fire") });
     let (one, other) = (state.flush(), state.flush());
@@ -320,7 +319,7 @@ async fn all_pending_and_later_flushes_fail_after_a_panic_of_the_flush_thread() 
 /// The test requests ten flushes while the flush thread is blocked. All requests after the first share one flush.
 #[tokio::test]
 async fn flush_requests_that_arrive_during_a_flush_are_served_by_one_further_flush() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     submit(&state, 0..1).await;
     state.flush().await.unwrap();
     let before = commits(&state);
@@ -341,7 +340,7 @@ async fn flush_requests_that_arrive_during_a_flush_are_served_by_one_further_flu
 /// A submitted batch can have more entries than the apply thread applies at once, so the thread has to split it.
 #[tokio::test]
 async fn a_batch_that_the_apply_thread_must_split_is_applied_completely() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     submit(&state, 0..1000).await;
     state.flush().await.unwrap();
     let page = read(&state, Op::range("k".."l").limit(1));
@@ -350,7 +349,7 @@ async fn a_batch_that_the_apply_thread_must_split_is_applied_completely() {
 
 #[tokio::test]
 async fn a_job_on_the_apply_thread_sees_exactly_the_entries_submitted_before_it() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     let held = hold_applying(&state);
     state.submit(vec![entry(0)], Vec::new(), 100).await.unwrap();
     let mut between = pin!(state.view_in_order());
@@ -366,7 +365,7 @@ async fn a_job_on_the_apply_thread_sees_exactly_the_entries_submitted_before_it(
 /// but still in the tables.
 #[tokio::test]
 async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     let large = Bytes::from(vec![7; 100_000]);
     let ops = [
         Op::put("k", large.clone()),
@@ -389,19 +388,19 @@ async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
 /// If the start of a node is cancelled, its state is dropped without a call to `close`.
 #[tokio::test]
 async fn a_state_dropped_without_close_releases_its_tables_and_can_be_reopened() {
-    let (folder, state) = empty_state();
+    let (dir, state) = empty_state();
     submit(&state, 0..5).await;
     state.flush().await.unwrap();
     let env = state.store().unwrap();
     drop(state);
     assert!(env.close(Duration::from_secs(10)), "the threads end and drop the tables");
-    let again = State::open_unsynced(folder.path());
+    let again = State::open_unsynced(dir.path());
     assert_eq!(again.progress().applied, Some(4), "the flushed entries are there");
 }
 
 #[tokio::test]
 async fn submitting_entries_waits_while_the_apply_queue_is_full() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     let held = hold_applying(&state);
     let half = QUEUE_UNITS as usize * 1024 / 2;
     state.submit(vec![entry(0)], Vec::new(), half).await.unwrap();
@@ -417,7 +416,7 @@ async fn submitting_entries_waits_while_the_apply_queue_is_full() {
 /// After an entry that cannot be applied, later entries must not be applied either.
 #[tokio::test]
 async fn after_an_entry_fails_to_apply_nothing_more_is_applied_or_flushed() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     submit(&state, 3..4).await;
     state.submit(vec![entry(1)], Vec::new(), 100).await.unwrap();
     state.fault().wait_for(Option::is_some).await.unwrap();
@@ -431,22 +430,22 @@ async fn after_an_entry_fails_to_apply_nothing_more_is_applied_or_flushed() {
     );
 }
 
-/// A state in a new folder, and a loaded snapshot of it that can replace it.
+/// A state in a new directory, and a loaded snapshot of it that can replace it.
 fn state_and_loaded() -> (TempDir, Arc<State>, Loaded) {
-    let (folder, state) = empty_state();
+    let (dir, state) = empty_state();
     state.apply_for_test(&[entry_with(0, EntryBody::Blank)]);
     let settled = futures::executor::block_on(state.durable_view()).unwrap();
     let loaded = copy(&state, settled).unwrap();
-    (folder, state, loaded)
+    (dir, state, loaded)
 }
 
 #[tokio::test]
 async fn the_files_of_a_snapshot_are_kept_if_switching_to_it_fails() {
-    let (folder, state, loaded) = state_and_loaded();
-    let draft = loaded.folder.path.clone();
+    let (dir, state, loaded) = state_and_loaded();
+    let draft = loaded.dir.path.clone();
     // After a failed swap, the file `CURRENT` can name the old or the new state, so the new state must be kept. This
     // test makes the swap fail before `CURRENT` names the new state.
-    let current = folder.path().join("CURRENT");
+    let current = dir.path().join("CURRENT");
     std::fs::remove_file(&current).unwrap();
     std::fs::create_dir_all(current.join("in the way")).unwrap();
     state.swap(loaded).await.unwrap_err();
@@ -455,42 +454,42 @@ async fn the_files_of_a_snapshot_are_kept_if_switching_to_it_fails() {
 
 #[tokio::test]
 async fn installing_a_snapshot_fails_after_the_state_is_shut_down() {
-    let (folder, state, loaded) = state_and_loaded();
+    let (dir, state, loaded) = state_and_loaded();
     state.abandon();
     state.swap(loaded).await.unwrap_err();
     assert!(state.view().is_err());
-    let current = Generations::open(folder.path()).unwrap().current();
+    let current = Generations::open(dir.path()).unwrap().current();
     assert!(Store::open(&current, 256 << 20).unwrap().close(Duration::from_secs(5)));
 }
 
-/// The flush thread of a dropped node still finishes its jobs. No other node may open the folder until they are done.
+/// The flush thread of a dropped node still finishes its jobs. No other node may open the directory until they are done.
 #[tokio::test]
-async fn a_dropped_node_keeps_its_folder_locked_until_the_flush_thread_is_done() {
-    let (folder, state) = empty_state();
-    state.hold(Arc::new(FolderLock::take(folder.path()).unwrap()));
+async fn a_dropped_node_keeps_its_directory_locked_until_the_flush_thread_is_done() {
+    let (dir, state) = empty_state();
+    state.hold(Arc::new(DirectoryLock::take(dir.path()).unwrap()));
     let flushes = hold_flushing(&state);
     state.abandon();
-    FolderLock::take(folder.path()).unwrap_err();
+    DirectoryLock::take(dir.path()).unwrap_err();
     drop(flushes);
-    while FolderLock::take(folder.path()).is_err() {
+    while DirectoryLock::take(dir.path()).is_err() {
         tokio::task::yield_now().await;
     }
 }
 
-/// The threads of a dropped node still finish their jobs. Another node may have opened the folder meanwhile, so those
+/// The threads of a dropped node still finish their jobs. Another node may have opened the directory meanwhile, so those
 /// jobs must not change which state the file `CURRENT` names.
 #[tokio::test]
 async fn a_queued_snapshot_is_not_installed_after_its_node_is_dropped() {
-    let (folder, state, loaded) = state_and_loaded();
-    state.hold(Arc::new(FolderLock::take(folder.path()).unwrap()));
-    let current = || std::fs::read_to_string(folder.path().join("CURRENT")).unwrap();
+    let (dir, state, loaded) = state_and_loaded();
+    state.hold(Arc::new(DirectoryLock::take(dir.path()).unwrap()));
+    let current = || std::fs::read_to_string(dir.path().join("CURRENT")).unwrap();
     let before = current();
     let held = hold_applying(&state);
     let mut swap = pin!(state.swap(loaded));
     assert!(swap.as_mut().now_or_never().is_none());
-    FolderLock::take(folder.path()).unwrap_err();
+    DirectoryLock::take(dir.path()).unwrap_err();
     state.abandon();
-    while FolderLock::take(folder.path()).is_err() {
+    while DirectoryLock::take(dir.path()).is_err() {
         tokio::task::yield_now().await;
     }
     drop(held);
@@ -503,8 +502,8 @@ async fn a_queued_snapshot_is_not_installed_after_its_node_is_dropped() {
 /// they could not compare them.
 #[tokio::test]
 async fn state_hashes_are_recorded_at_the_same_indexes_however_entries_are_batched() {
-    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let [state, other] = folders.each_ref().map(|folder| State::open_unsynced(folder.path()));
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let [state, other] = dirs.each_ref().map(|dir| State::open_unsynced(dir.path()));
     submit(&state, 0..40).await;
     let report = state.report();
     let indexes: Vec<u64> = report.checkpoints.iter().map(|mark| mark.index).collect();
@@ -522,8 +521,8 @@ async fn state_hashes_are_recorded_at_the_same_indexes_however_entries_are_batch
 /// the old state, and must be dropped.
 #[tokio::test]
 async fn installing_a_snapshot_drops_the_recorded_hashes_of_the_old_state() {
-    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let [state, source] = folders.each_ref().map(|folder| State::open_unsynced(folder.path()));
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let [state, source] = dirs.each_ref().map(|dir| State::open_unsynced(dir.path()));
     submit(&state, 0..40).await;
     submit(&source, 0..50).await;
     let loaded = copy(&state, source.durable_view().await.unwrap()).unwrap();
@@ -538,7 +537,7 @@ async fn installing_a_snapshot_drops_the_recorded_hashes_of_the_old_state() {
 /// `StateDiffers` makes reads fail. After a fault such as a disk error, the applied entries can still be read.
 #[tokio::test]
 async fn a_state_that_differs_from_the_group_is_not_readable() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     submit(&state, 0..5).await;
     state.fail(Fault::from_reason(Reason::StateDiffers { index: 4, own: 1, others: 2 }));
     let refused = [

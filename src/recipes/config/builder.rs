@@ -50,8 +50,8 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let check = |workers: &u32| if *workers > 0 { Ok(()) } else { Err("at least one worker is needed") };
     /// let workers = client.config_with("api/workers", 4).validate(check).await?;

@@ -18,8 +18,8 @@ impl<T: Send + Sync + 'static> Config<T> {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let upstream = client.config_with("api/upstream", "10.0.0.1:80".to_owned()).await?;
     /// let mut address = upstream.map(|text| text.parse::<std::net::SocketAddr>()).await?;

@@ -39,8 +39,8 @@ use tokio::sync::watch;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
 /// use quorate::Op;
@@ -229,8 +229,8 @@ impl Leadership {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
     /// let election = session.election("scheduler");

@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
 /// let election = session.election("scheduler");

@@ -57,11 +57,11 @@ impl Election {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
-    /// # let report = folder.path().join("report");
+    /// # let report = dir.path().join("report");
     /// let election = session.election("scheduler");
     /// let mut terms = 0;
     /// election
@@ -88,8 +88,8 @@ impl Election {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
     /// # let sigterm = tokio::time::sleep(std::time::Duration::from_millis(100));

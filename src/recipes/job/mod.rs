@@ -4,8 +4,8 @@
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
-//! # let node = quorate::Node::builder(folder.path()).solo().await?;
+//! # let dir = tempfile::tempdir()?;
+//! # let node = quorate::Node::builder(dir.path()).solo().await?;
 //! # let client = node.client();
 //! # let session = client.session(std::time::Duration::from_secs(10)).await?;
 //! # let sigterm = tokio::time::sleep(std::time::Duration::from_millis(100));

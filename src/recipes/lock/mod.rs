@@ -70,8 +70,8 @@ const HELD: Metric = Metric {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
 /// use quorate::Op;
@@ -179,8 +179,8 @@ impl Session {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
     /// let lock = session.lock("nightly").await?;
@@ -226,8 +226,8 @@ impl Session {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
     /// let lock = session.try_lock("nightly").await?.expect("it is free");

@@ -25,8 +25,8 @@ use std::sync::{Arc, Mutex, Weak};
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// #[derive(serde::Serialize, serde::Deserialize)]
 /// struct Tenant {

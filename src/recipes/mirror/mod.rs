@@ -53,8 +53,8 @@ const PROGRESS_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// #[derive(serde::Deserialize)]
 /// struct Worker {
@@ -158,8 +158,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let ports = client.map::<u16>("ports/").codec(quorate::Codec::Bincode);
     /// ports.put("http", &80).await?;
@@ -333,8 +333,8 @@ impl<T> Mirror<T> {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// let mut counters = node.client().mirror::<u64>("counters/").await?;
     /// assert!(counters.ended().is_none());
     ///

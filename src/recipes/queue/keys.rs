@@ -48,17 +48,17 @@ impl TaskState {
 
 impl QueueKeys {
     /// The number has a fixed width, so that the order of the keys is that of the numbers.
-    pub(super) fn of(&self, folder: &str, number: u64) -> String {
-        format!("{}{folder}/{number:020}", self.prefix)
+    pub(super) fn of(&self, dir: &str, number: u64) -> String {
+        format!("{}{dir}/{number:020}", self.prefix)
     }
 
-    /// The keys of all numbers in a folder.
-    pub(super) fn all(&self, folder: &str) -> KeyRange {
-        (self.of(folder, 0)..self.of(folder, u64::MAX)).into()
+    /// The keys of all numbers in a directory.
+    pub(super) fn all(&self, dir: &str) -> KeyRange {
+        (self.of(dir, 0)..self.of(dir, u64::MAX)).into()
     }
 
-    pub(super) fn id(&self, folder: &str, kv: &KeyValue) -> Option<u64> {
-        let rest = kv.key.strip_prefix(self.prefix.as_bytes())?.strip_prefix(folder.as_bytes())?;
+    pub(super) fn id(&self, dir: &str, kv: &KeyValue) -> Option<u64> {
+        let rest = kv.key.strip_prefix(self.prefix.as_bytes())?.strip_prefix(dir.as_bytes())?;
         number_after("/", rest)
     }
 

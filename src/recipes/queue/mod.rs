@@ -4,8 +4,8 @@
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
-//! # let node = quorate::Node::builder(folder.path()).solo().await?;
+//! # let dir = tempfile::tempdir()?;
+//! # let node = quorate::Node::builder(dir.path()).solo().await?;
 //! # let client = node.client();
 //! # let session = client.session(std::time::Duration::from_secs(10)).await?;
 //! let mails = client.queue::<String>("mail");
@@ -340,7 +340,7 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
     ///
     /// The error of the group if it does not answer in time, or refuses the request.
     pub async fn count(&self) -> Result<u64> {
-        let count = |folder| Op::range(self.keys.all(folder)).count_only();
+        let count = |dir| Op::range(self.keys.all(dir)).count_only();
         let both = self.client.txn().then(count("task")).then(count("retry")).await?;
         let counted = |result: &OpResult| match result {
             OpResult::Range(page) => page.count,

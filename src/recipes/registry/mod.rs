@@ -70,8 +70,8 @@ use tokio::sync::{Notify, watch};
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// let session = client.session(std::time::Duration::from_secs(10)).await?;
 /// let registration = session.register("billing", &"10.0.0.7:80".to_owned()).await?;
@@ -117,8 +117,8 @@ impl Session {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let session = node.client().session(std::time::Duration::from_secs(10)).await?;
     /// #[derive(serde::Serialize, serde::Deserialize)]
     /// struct Instance {
@@ -148,8 +148,8 @@ impl Session {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let session = client.session(std::time::Duration::from_secs(10)).await?;
     /// let (health, signal) = tokio::sync::watch::channel(false);
@@ -253,8 +253,8 @@ impl Registration {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// let session = node.client().session(std::time::Duration::from_secs(10)).await?;
     /// let registration = session.register("billing", &"10.0.0.7:80").await?;
     /// assert!(registration.ended().is_none());
@@ -405,8 +405,8 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// let mut instances = client.discover::<String>("billing").await?;
     /// assert!(instances.snapshot().is_empty());
@@ -434,8 +434,8 @@ impl Client {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let folder = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
     /// # let client = node.client();
     /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
     /// let (health, signal) = tokio::sync::watch::channel(false);

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Invariants
-//! - The replica's port stays closed. Its folder may be the only one that has a write, so the other
+//! - The replica's port stays closed. Its directory may be the only one that has a write, so the other
 //!   replicas must treat it like a crashed process, and not like an empty one.
 //! - Until the test write has succeeded, the driver does not touch the disk, which may hang.
 
@@ -15,7 +15,7 @@ use super::own_member::ATTEMPT_HEARTBEATS;
 use crate::error::{Error, Reason, Result};
 use crate::lmdb;
 use crate::member::space::quota::has_room;
-use crate::raft::folders::retire::Disposal;
+use crate::raft::directories::retire::Disposal;
 use crate::raft::run_blocking;
 use crate::replica::machine::disk::{self, TEST_HEARTBEATS};
 use crate::replica::probe::Probe;
@@ -33,9 +33,9 @@ const TEST_FILE: &str = "disk-test";
 impl ReplicaDriver {
     /// A replica that wins the record, and cannot found its group, makes all wait for a permit.
     pub(super) async fn check_room_to_found(&self) -> Result<()> {
-        let folder = self.options.folder().to_owned();
-        let detail = format!("disk full: {} has no space for a new group", folder.display());
-        match run_blocking(move || lmdb::disk_space(&folder)).await? {
+        let dir = self.options.dir().to_owned();
+        let detail = format!("disk full: {} has no space for a new group", dir.display());
+        match run_blocking(move || lmdb::disk_space(&dir)).await? {
             Some(disk) if disk.left < FOUNDING_BYTES => Err(Reason::DiskFailed { detail }.into()),
             _ => Ok(()),
         }
@@ -62,7 +62,7 @@ impl ReplicaDriver {
     }
 
     pub(super) async fn give_up_bad_disk(&mut self, why: &str) {
-        let detail = format!("{why}, in {}", self.options.folder().display());
+        let detail = format!("{why}, in {}", self.options.dir().display());
         self.machine.disk.note_stop(self.group());
         self.give_up_disk(Reason::DiskFailed { detail }.into()).boxed().await;
     }
@@ -80,13 +80,13 @@ impl ReplicaDriver {
         self.set_disk_fault(Some(fault));
         let first_pause = self.machine.disk.count_fault(&self.observe(&Probe::default()));
         let pause = self.roster.heartbeats(TEST_HEARTBEATS);
-        let folders = [Some(self.options.folder().to_owned()), self.options.log_dir.clone()];
+        let dirs = [Some(self.options.dir().to_owned()), self.options.log_dir.clone()];
         self.disk_test.spawn(async move {
             if let Some(node) = node {
                 _ = node.shutdown().await;
             }
             sleep(first_pause).await;
-            let test = move || folders.iter().flatten().all(|folder| is_writable(folder, was_full));
+            let test = move || dirs.iter().flatten().all(|dir| is_writable(dir, was_full));
             while !run_blocking(test.clone()).await.unwrap_or(false) {
                 sleep(pause).await;
             }
@@ -123,11 +123,11 @@ impl ReplicaDriver {
         self.set_disk_fault(None);
         let opened = match self.machine.disk.note_test(&self.observe(&Probe::default()), &fault) {
             Some(disposal) => self.begin_empty(disposal).await,
-            None => self.open_folder().await,
+            None => self.open_directory().await,
         };
         match opened {
             Ok(()) => self.log.lacks_disk(None),
-            // The threads of the old member may still hold the folder, and a repair needs a group.
+            // The threads of the old member may still hold the directory, and a repair needs a group.
             Err(error) => self.give_up_disk(error).boxed().await,
         }
     }
@@ -141,11 +141,10 @@ impl ReplicaDriver {
 }
 
 /// Blocks. A disk that was full needs its whole reserve again, or the member would soon fail.
-fn is_writable(folder: &Path, was_full: bool) -> bool {
-    let file = folder.join(TEST_FILE);
-    lmdb::make_folder(folder).is_ok()
-        && lmdb::disk_space(folder)
-            .is_none_or(|disk| disk.left > 0 && (!was_full || has_room(disk)))
+fn is_writable(dir: &Path, was_full: bool) -> bool {
+    let file = dir.join(TEST_FILE);
+    lmdb::make_directory(dir).is_ok()
+        && lmdb::disk_space(dir).is_none_or(|disk| disk.left > 0 && (!was_full || has_room(disk)))
         && lmdb::replace_file(&file, b"test").is_ok()
         && std::fs::remove_file(file).is_ok()
 }

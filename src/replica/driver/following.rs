@@ -8,7 +8,7 @@ use crate::client::{Lookup, connect_router};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::member::requests::gateway::Gateway;
 use crate::node::Entrance;
-use crate::raft::folders::retire::Disposal;
+use crate::raft::directories::retire::Disposal;
 use crate::replica::machine::observed::RolloutState;
 use crate::replica::machine::readiness::{self, DataSize, MemberReadiness};
 use crate::replica::machine::steps::{Departure, Following};

@@ -36,12 +36,12 @@ use crate::client::relay::RelayRoute;
 use crate::error::Result;
 use crate::fault::{Bug, Point, bug, point};
 use crate::node::Entrance;
-use crate::raft::folders::retire::{self, Disposal};
+use crate::raft::directories::retire::{self, Disposal};
 use crate::raft::identity::{
     Base, BootstrapRecord, Founder, random_incarnation, random_u128, wall_clock,
 };
 use crate::raft::run_blocking;
-use crate::replica::machine::folder::is_foreign;
+use crate::replica::machine::directory::is_foreign;
 use crate::replica::machine::founding::{FirstState, LogRead};
 use crate::replica::machine::steps::{Claim, FoundingReason};
 use crate::replica::probe::Probe;
@@ -73,14 +73,14 @@ impl ReplicaDriver {
                 // Go on as the old member if its files are still there. Without a volume, an exit
                 // would lose them.
                 tracing::error!(%error, "the group could not be founded again");
-                self.open_folder().await?;
+                self.open_directory().await?;
                 if self.node.is_some() { Ok(()) } else { Err(error) }
             }
             FoundingReason::Claim(claim) => self.claim(*claim).boxed().await,
         }
     }
 
-    /// Replaces the content of the folder by `state`, and starts the first member of `group`.
+    /// Replaces the content of the directory by `state`, and starts the first member of `group`.
     /// Without `reserved` founders, the replica founds alone, with a new incarnation.
     async fn found(
         &mut self,
@@ -114,12 +114,12 @@ impl ReplicaDriver {
             FirstState::Restored => (run_blocking(move || files.renumber(first)).await??, None),
         };
         self.note_retired(kept).await;
-        let data = self.options.folder().to_owned();
+        let data = self.options.dir().to_owned();
         if base.is_empty()
             && self.anchor().is_none()
-            && let Ok(Some(folder)) = run_blocking(move || retire::newest(&data)).await
+            && let Ok(Some(dir)) = run_blocking(move || retire::newest(&data)).await
         {
-            self.log.earlier_data(&folder);
+            self.log.earlier_data(&dir);
         }
         let founders = reserved.unwrap_or_else(|| {
             self.roster.renew_incarnation();
@@ -183,7 +183,7 @@ impl ReplicaDriver {
         if !self.roster.commit_to(group, founders[0].incarnation) {
             return Ok(());
         }
-        let state = FirstState::of_folder(self.restored.is_some());
+        let state = FirstState::of_directory(self.restored.is_some());
         self.found(group, state, LeaseDeadlines::Restart, Some(founders)).boxed().await
     }
 
@@ -230,7 +230,7 @@ impl ReplicaDriver {
             return Ok(());
         }
         if self.node.is_none() && self.port.is_none() {
-            self.open_folder().await?;
+            self.open_directory().await?;
         }
         if let Err(error) = outcome.map_err(|error| anchor.explain(error)) {
             self.check_start(&error)?;

@@ -13,7 +13,7 @@ use crate::api::level::Level;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::member::context::MemberContext;
-use crate::raft::folders::retire::Disposal;
+use crate::raft::directories::retire::Disposal;
 use crate::raft::run_blocking;
 use crate::replica::autopilot::manager::{has_vote, is_last};
 use crate::replica::machine::asking::URGENT_PROBES;

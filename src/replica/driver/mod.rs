@@ -22,7 +22,7 @@ mod leaving;
 mod other_voter;
 mod own_member;
 
-use super::folder_note::NoteWriter;
+use super::directory_note::NoteWriter;
 use super::locate_port::LocatePort;
 use super::log::ReplicaLog;
 use super::machine::ReplicaMachine;
@@ -79,7 +79,7 @@ pub(super) struct ReplicaDriver {
     port: Option<LocatePort>,
     /// The task that passes the member's events on.
     forwarding: Tasks,
-    /// Set if the folder has a restored backup, and no member.
+    /// Set if the directory has a restored backup, and no member.
     restored: Option<EarlierRevisions>,
     /// After a fault: ends when the member has stopped, and the disk has passed its test.
     disk_test: Tasks,
@@ -100,7 +100,7 @@ impl ReplicaDriver {
             machine: ReplicaMachine::default(),
             locator: Locator::new(options.security(), options.timing()),
             log: ReplicaLog::new(&options, shared, roster),
-            note: NoteWriter::new(options.folder(), options.store_checksum()),
+            note: NoteWriter::new(options.dir(), options.store_checksum()),
             asked: now(),
             options,
             peers,
@@ -116,7 +116,7 @@ impl ReplicaDriver {
         }
     }
 
-    /// Runs the replica until it is shut down or fails, and releases its port and its folder.
+    /// Runs the replica until it is shut down or fails, and releases its port and its directory.
     pub(super) async fn run(mut self) -> Result<()> {
         let outcome = self.serve().await;
         let error = outcome.clone().err().unwrap_or_else(|| Reason::Closed.into());
@@ -209,7 +209,7 @@ impl ReplicaDriver {
             options: self.roster.options.clone(),
             has_list: self.options.has_list(),
             list_name: self.peers.source(),
-            is_folder_durable: self.options.durable_folder,
+            is_directory_durable: self.options.durable_folder,
             accepts_data_loss: self.options.accept_data_loss,
             own: self.presence(),
             state,

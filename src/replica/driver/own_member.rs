@@ -1,17 +1,17 @@
-//! Starts and stops the replica's member, and takes its files out of the folder.
+//! Starts and stops the replica's member, and takes its files out of the directory.
 
 use super::ReplicaDriver;
 use crate::client::relay::RelayRoute;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb;
-use crate::node::{Entrance, Node, Opened, ReplicaStart, Start, lock_folder};
-use crate::raft::folders::MemberFolders;
-use crate::raft::folders::private::ANCHORED;
-use crate::raft::folders::retire::{self, Disposal};
+use crate::node::{Entrance, Node, Opened, ReplicaStart, Start, lock_directory};
+use crate::raft::directories::MemberDirectories;
+use crate::raft::directories::private::ANCHORED;
+use crate::raft::directories::retire::{self, Disposal};
 use crate::raft::identity::wall_clock;
 use crate::raft::run_blocking;
 use crate::replica::locate_port::LocatePort;
-use crate::replica::machine::folder::RETIRED_MAX;
+use crate::replica::machine::directory::RETIRED_MAX;
 use crate::replica::machine::founding::LogRead;
 use crate::replica::machine::steps::Departure;
 use crate::replica::member_files::{self, ReplicaFiles, StoppedData};
@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 pub(super) const ATTEMPT_HEARTBEATS: u32 = 25;
 
 impl ReplicaDriver {
-    /// Opens the folder, with the note that an earlier process has left there.
+    /// Opens the directory, with the note that an earlier process has left there.
     pub(super) async fn open_at_start(&mut self) -> Result<()> {
         self.options.check_advertised().await?;
         let note = if self.anchor().is_some() { self.note.read().await? } else { None };
@@ -34,14 +34,14 @@ impl ReplicaDriver {
             self.roster.note_crash(note.incarnation, note.sessions.clone());
         }
         if let Some(anchor) = self.anchor() {
-            let data = self.options.folder().to_owned();
+            let data = self.options.dir().to_owned();
             let look = move || (data.join(ANCHORED).exists(), retire::newest(&data).is_some());
             let (has_had_data, has_retired_files) = run_blocking(look).await?;
             let mut rules = anchor.rules();
             rules.has_had_data = has_had_data;
             rules.has_retired_files = has_retired_files;
         }
-        self.open_folder().await?;
+        self.open_directory().await?;
         self.note.resume(note, self.member().map(|member| member.identity.incarnation));
         Ok(())
     }
@@ -61,20 +61,20 @@ impl ReplicaDriver {
         rules.has_had_data = true;
         // The driver does not wait for the write, because the disk may hang.
         if has_disk {
-            let file = self.options.folder().join(ANCHORED);
+            let file = self.options.dir().join(ANCHORED);
             self.marking.spawn(async { _ = run_blocking(move || lmdb::create_file(&file)).await });
         }
     }
 
-    /// Starts the member that the folder holds, if there is one.
-    pub(super) async fn open_folder(&mut self) -> Result<()> {
-        let lock = lock_folder(self.options.folder()).await?;
+    /// Starts the member that the directory holds, if there is one.
+    pub(super) async fn open_directory(&mut self) -> Result<()> {
+        let lock = lock_directory(self.options.dir()).await?;
         let ReplicaFiles { data, log_dir, map_bytes } = self.files();
         let clock = self.options.has_list().then(wall_clock);
         let is_empty = run_blocking(move || {
             retire::complete(&data, log_dir.as_deref())?;
             drop(lock);
-            MemberFolders::new(&data, log_dir.as_deref())?.check()?;
+            MemberDirectories::new(&data, log_dir.as_deref())?.check()?;
             member_files::clear_up(&data, map_bytes, clock)?;
             Ok::<_, Error>(retire::is_empty(&data)?)
         });
@@ -88,13 +88,13 @@ impl ReplicaDriver {
 
     pub(super) fn files(&self) -> ReplicaFiles {
         ReplicaFiles {
-            data: self.options.folder().to_owned(),
+            data: self.options.dir().to_owned(),
             log_dir: self.options.log_dir.clone(),
             map_bytes: self.options.map_bytes(),
         }
     }
 
-    /// If `entrance` is `Resume` and the folder holds no member, opens only the port.
+    /// If `entrance` is `Resume` and the directory holds no member, opens only the port.
     pub(super) async fn start_member(&mut self, entrance: Entrance) -> Result<()> {
         self.stop_member().await?;
         let mut options = self.options.clone();
@@ -179,20 +179,20 @@ impl ReplicaDriver {
         self.roster.set_leaving(false);
     }
 
-    /// Stops the member, if there is one, and empties the folder.
+    /// Stops the member, if there is one, and empties the directory.
     pub(super) async fn retire(&mut self, disposal: Disposal) -> Result<()> {
         let is_restored = self.restored.take().is_some();
         let has_data = self.node.is_some() || is_restored;
         self.stop_member().await?;
         let ReplicaFiles { data, log_dir, .. } = self.files();
-        let lock = lock_folder(&data).await?;
+        let lock = lock_directory(&data).await?;
         let kept = run_blocking(move || {
             let _lock = lock;
             if has_data {
                 return retire::retire(&data, log_dir.as_deref(), disposal);
             }
-            // Another replica may have taken the log folder since this one started.
-            MemberFolders::new(&data, log_dir.as_deref())?.check()?;
+            // Another replica may have taken the log directory since this one started.
+            MemberDirectories::new(&data, log_dir.as_deref())?.check()?;
             retire::retire(&data, log_dir.as_deref(), Disposal::Delete)
         });
         match kept.await?? {
@@ -218,7 +218,7 @@ impl ReplicaDriver {
         Ok(())
     }
 
-    /// Gives up the member and its files. The replica goes on with an empty folder.
+    /// Gives up the member and its files. The replica goes on with an empty directory.
     pub(super) async fn leave_group(&mut self, why: Departure) -> Result<()> {
         match why {
             Departure::Removed => {}
@@ -262,15 +262,14 @@ impl ReplicaDriver {
         run_blocking(move || files.stage_member(read.tail, read.saved)).await?
     }
 
-    /// Logs the folder in which files are `kept`. With an anchor, deletes old ones instead.
+    /// Logs the directory in which files are `kept`. With an anchor, deletes old ones instead.
     pub(super) async fn note_retired(&self, kept: Option<PathBuf>) {
         if self.anchor().is_none() {
             return self.log.kept(kept);
         }
         let ReplicaFiles { data, log_dir, .. } = self.files();
-        let mut folders = log_dir.into_iter().chain([data]).filter(|folder| folder.exists());
-        let prune =
-            move || folders.try_for_each(|folder| retire::keep_newest(&folder, RETIRED_MAX));
+        let mut dirs = log_dir.into_iter().chain([data]).filter(|dir| dir.exists());
+        let prune = move || dirs.try_for_each(|dir| retire::keep_newest(&dir, RETIRED_MAX));
         if let Ok(Err(fault)) = run_blocking(prune).await {
             tracing::warn!(error = %Error::from(fault), "retired directories cannot be deleted");
         }

@@ -4,14 +4,14 @@
 //! for ever. Of two voters, it cannot even hand over, because it has to write its vote. After it
 //! has stopped, the others go on as after its crash.
 
-use super::folder;
+use super::directory;
 use super::observed::Observed;
 use crate::anchor::objects::PERIODS;
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::{GroupOrigin, Presence};
 use crate::error::Error;
 use crate::fault::{Bug, bug};
-use crate::raft::folders::retire::Disposal;
+use crate::raft::directories::retire::Disposal;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ const DOUBLINGS_MAX: u32 = 7;
 pub(crate) struct DiskFaults {
     /// Since when the member has led with a nearly full disk.
     pub(super) full_since: Option<Instant>,
-    /// The group of the files in the folder, as far as the replica knows.
+    /// The group of the files in the directory, as far as the replica knows.
     group: Option<GroupOrigin>,
     /// How many faults have followed the first one.
     repeats: u32,
@@ -87,7 +87,7 @@ impl DiskFaults {
     /// The disk has passed its test. Returns `None` if the member restarts on its files.
     pub(crate) fn note_test(&mut self, seen: &Observed<'_>, fault: &Error) -> Option<Disposal> {
         self.tested = Some(seen.now);
-        folder::after_disk_fault(seen, self.group, fault, self.repeats > 0)
+        directory::after_disk_fault(seen, self.group, fault, self.repeats > 0)
     }
 }
 

@@ -2,14 +2,14 @@
 
 use super::observed::{Observed, ServedBy, is_of_group};
 use super::steps::{Awaiting, Conclusion, Departure, Following, ReplicaStep};
-use super::{ReplicaMachine, folder, founding, readiness};
+use super::{ReplicaMachine, directory, founding, readiness};
 use crate::api::locate::{Instruction, Presence};
 use crate::error::Reason;
 use crate::replica::probe::Answer;
 
 /// The step of a replica for which the probe has a new group: a successor, or a founding.
 pub(super) fn change_group(seen: &Observed<'_>) -> Option<ReplicaStep> {
-    let departure = folder::for_successor(seen).map(ReplicaStep::LeaveGroup);
+    let departure = directory::for_successor(seen).map(ReplicaStep::LeaveGroup);
     departure.or_else(|| founding::as_named(seen).map(ReplicaStep::Found))
 }
 
@@ -22,7 +22,7 @@ impl ReplicaMachine {
         serve: ReplicaStep,
     ) -> Option<Vec<ReplicaStep>> {
         self.note_addresses(seen);
-        if folder::was_removed_earlier(seen) {
+        if directory::was_removed_earlier(seen) {
             return Some(vec![ReplicaStep::LeaveGroup(Departure::RemovedEarlier)]);
         }
         let mut steps = match seen.leader() {

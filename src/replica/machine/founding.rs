@@ -43,7 +43,7 @@
 //! - After a failover of the store, only rule 4 applies.
 //! - A replica that knows that the anchor has had data does not found an empty group.
 
-use super::folder::is_foreign;
+use super::directory::is_foreign;
 use super::observed::{Observed, SILENT_HEARTBEATS, is_named};
 use super::phases::{LostGroup, Seeking};
 use super::steps::{Claim, FoundingReason, ReplicaStep};
@@ -288,7 +288,7 @@ pub(crate) enum FirstState {
     /// The data of the replica's stopped member.
     OwnData(u64),
     SavedState(u64, Bytes),
-    /// An operator has restored a backup into the folder.
+    /// An operator has restored a backup into the directory.
     Restored,
 }
 
@@ -303,7 +303,7 @@ impl FirstState {
     }
 
     /// The state of a group that has no predecessor's data.
-    pub(crate) fn of_folder(is_restored: bool) -> Self {
+    pub(crate) fn of_directory(is_restored: bool) -> Self {
         if is_restored { Self::Restored } else { Self::Empty }
     }
 }
@@ -342,7 +342,7 @@ impl Claim {
     }
 
     /// The data to found from. `stopped` is what the log has shown, and `restored` is set if the
-    /// folder has a restored backup. That counts only if the anchor has no data.
+    /// directory has a restored backup. That counts only if the anchor has no data.
     pub(crate) fn first_state(
         &self,
         own: &Presence,
@@ -375,7 +375,7 @@ impl Claim {
                     )
                 }
                 _ => {
-                    let state = FirstState::of_folder(restored.is_some());
+                    let state = FirstState::of_directory(restored.is_some());
                     return Ok(ChosenData { state, data: None, restored });
                 }
             };
@@ -395,10 +395,10 @@ impl Claim {
         choose_source(&self.old.record, own, position)
     }
 
-    /// The folder may have been put back to an older state, so its log is compared with the record.
+    /// The directory may have been put back to an older state, so its log is compared with the record.
     fn compared_record(&self) -> Option<&AnchorRecord> {
         // The comparison is a second guard, which would hide these bugs from the simulation.
-        if bug(Bug::RevertedFolderCounts) {
+        if bug(Bug::RevertedDirectoryCounts) {
             return None;
         }
         if bug(Bug::AnyVoterClaims) {

@@ -1,6 +1,6 @@
 //! The decisions of a replica that shuts down. Its member stays until the group has removed it.
 
-use super::folder::is_needless;
+use super::directory::is_needless;
 use super::observed::Observed;
 use crate::anchor::rules::AnchorRules;
 use crate::api::founding::is_needed;

@@ -9,7 +9,7 @@
 //! | question | file |
 //! |---|---|
 //! | When may the replica found a group, and from which data? | [`founding`] |
-//! | When does it set its folder aside? | [`folder`] |
+//! | When does it set its directory aside? | [`directory`] |
 //! | When is it ready? | [`readiness`] |
 //! | In which order do those rules apply? | [`with_list`], [`with_anchor`] |
 //! | What does it do for a leader? | [`following`] |
@@ -18,8 +18,8 @@
 //! | When may its shutdown end? | [`leaving`] |
 
 pub(super) mod asking;
+pub(super) mod directory;
 pub(super) mod disk;
-pub(super) mod folder;
 mod following;
 pub(super) mod founding;
 pub(super) mod leaving;

@@ -28,7 +28,7 @@ pub(crate) struct Observed<'a> {
     pub(crate) has_list: bool,
     /// The name of that list, for messages.
     pub(crate) list_name: String,
-    pub(crate) is_folder_durable: bool,
+    pub(crate) is_directory_durable: bool,
     pub(crate) accepts_data_loss: bool,
     /// What this replica answers to the others.
     pub(crate) own: Presence,

@@ -29,7 +29,7 @@
 //! that the old group has stopped, because a firewall can make the port of a running member refuse
 //! connections.
 
-use super::folder::has_foreign_folder;
+use super::directory::has_foreign_directory;
 use super::observed::RolloutState::{Holds, Joined, Released};
 use super::observed::{Observed, ServedBy};
 use super::phases::{Unserved, note_condition, take_turn};
@@ -55,7 +55,7 @@ pub(super) fn is_awaiting_vote(seen: &Observed<'_>, instruction: Option<Instruct
 }
 
 /// Whether the application may read from the member of a replica with an anchor. It would otherwise
-/// open its configurations from a foreign or outdated folder. In an outage, no check is possible.
+/// open its configurations from a foreign or outdated directory. In an outage, no check is possible.
 pub(super) fn may_use_member(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
     let cannot_check = seen.record_error.is_some() || seen.probe.unanchored_leader().is_some();
     if seen.own.member.is_none() || seen.has_joined() || cannot_check {
@@ -64,7 +64,7 @@ pub(super) fn may_use_member(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
     let (Some(record), Some(group)) = (rules.record(), seen.own.group) else { return false };
     if record.phase == RecordPhase::Blank {
         let counts = rules.origin(group.into()) == DataOrigin::Counts;
-        return counts && !has_foreign_folder(seen, rules);
+        return counts && !has_foreign_directory(seen, rules);
     }
     let has_saved_writes = match seen.own.leader() {
         // A leader compares its log with the record before it takes a permit.
@@ -123,7 +123,7 @@ pub(super) fn by_record(
     }
     // The rollout would delete a process whose group this replica cannot see.
     if unserved.is_abandoned && seen.probe.other_version.is_none() {
-        // If the saved state lacks saved writes, the rollout could delete the last folder that has
+        // If the saved state lacks saved writes, the rollout could delete the last directory that has
         // them.
         let is_due = holds && take_turn(&mut unserved.next_release, seen.now, rules.period());
         return is_due.then_some(ReplicaStep::ReleaseIfSaved);
@@ -139,9 +139,9 @@ fn may_release(seen: &Observed<'_>) -> bool {
         return true;
     }
     let Some(member) = &seen.own.member else { return false };
-    // A voter has the data itself, and durable folders outlast the rollout.
+    // A voter has the data itself, and durable directories outlast the rollout.
     let is_voter = member.voters.iter().flatten().any(|id| *id == member.id);
-    seen.is_folder_durable || (is_voter && !member.is_blank)
+    seen.is_directory_durable || (is_voter && !member.is_blank)
 }
 
 /// Whether `accept_data_loss` could end the wait of a replica that has no leader.

@@ -58,7 +58,7 @@ pub(crate) struct Claim {
     pub(crate) old: SeenRecord,
 }
 
-/// Why a replica gives up its member. [`super::folder`] has the rules.
+/// Why a replica gives up its member. [`super::directory`] has the rules.
 #[derive(Debug)]
 pub(crate) enum Departure {
     Removed,

@@ -9,7 +9,7 @@ use super::following::change_group;
 use super::observed::{Observed, has_permit, is_named, leads_with_same_store};
 use super::phases::{ReplicaPhase, Unserved, take_turn};
 use super::steps::{Awaiting, Conclusion, Departure, FoundingReason, ReplicaStep};
-use super::{ReplicaMachine, folder, founding, readiness};
+use super::{ReplicaMachine, directory, founding, readiness};
 use crate::anchor::objects::{
     AnchorError, AnchorRecord, DataPosition, PERIODS, RecordNotes, RecordPhase,
 };
@@ -30,10 +30,10 @@ impl ReplicaMachine {
         if let Some(why) = self.disk.reason_to_stop(seen, rules) {
             return vec![ReplicaStep::GiveUpDisk(why)];
         }
-        if let Some(departure) = folder::for_record(seen, rules) {
+        if let Some(departure) = directory::for_record(seen, rules) {
             return vec![ReplicaStep::LeaveGroup(departure)];
         }
-        let is_foreign = folder::has_foreign_folder(seen, rules);
+        let is_foreign = directory::has_foreign_directory(seen, rules);
         let trusted = trusted_answers(seen, rules.record());
         let trusted = Observed { probe: &trusted, ..seen.clone() };
         take_leaders_permit(&trusted, rules);
@@ -176,7 +176,7 @@ fn is_data_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRule
     // group of any size.
     let stands_in = |answer: &Answer| {
         let node = &answer.located.callee;
-        let is_as_new = DataPosition::of(node) >= Some(own) && !folder::is_foreign(node, rules);
+        let is_as_new = DataPosition::of(node) >= Some(own) && !directory::is_foreign(node, rules);
         is_as_new && node.process != seen.own.process && is_recorded(&answer.address)
     };
     !seen.probe.answers.values().any(stands_in)
@@ -193,7 +193,7 @@ fn wrong_setting(seen: &Observed<'_>, rules: &AnchorRules) -> Option<AnchorError
     }
     let adopter = seen.probe.unanchored_leader().unwrap_or(&seen.own);
     let serves = |node: &Presence| rules.record().is_some_and(|record| has_permit(record, node));
-    if seen.has_list && folder::is_foreign(adopter, rules) && !seen.probe.nodes().any(serves) {
+    if seen.has_list && directory::is_foreign(adopter, rules) && !seen.probe.nodes().any(serves) {
         return Some(AnchorError::Refused(format!(
             "the anchor has the data of another group than the one at {}, and that group may \
              still run: choose an unused anchor to keep the data of the peers, or stop all \

@@ -5,7 +5,7 @@ use super::founding::MajorityLoss;
 use super::observed::Observed;
 use super::phases::{LostGroup, ReplicaPhase, Seeking, StableAnswers};
 use super::steps::{Awaiting, Conclusion, Departure, ReplicaStep};
-use super::{ReplicaMachine, folder, founding, readiness};
+use super::{ReplicaMachine, directory, founding, readiness};
 use crate::api::locate::GroupOrigin;
 
 impl ReplicaMachine {
@@ -56,7 +56,7 @@ fn while_lost(lost: &mut LostGroup, seen: &Observed<'_>, steps: &mut Vec<Replica
     if seen.leaderless_for() < seen.settled() {
         return;
     }
-    if folder::is_unfounded(lost, seen) {
+    if directory::is_unfounded(lost, seen) {
         return steps.push(ReplicaStep::LeaveGroup(Departure::Unfounded));
     }
     if readiness::serves_without_leader(seen) {
@@ -68,8 +68,8 @@ fn while_lost(lost: &mut LostGroup, seen: &Observed<'_>, steps: &mut Vec<Replica
         return steps.push(ReplicaStep::Report(Conclusion::Majority));
     };
     lost.note_loss(seen);
-    if folder::is_superseded(lost, seen, copies) {
-        return steps.extend(folder::give_up("another group of its name has a leader"));
+    if directory::is_superseded(lost, seen, copies) {
+        return steps.extend(directory::give_up("another group of its name has a leader"));
     }
     let is_survivor = lost.note_survivor(seen, &known);
     let loss = MajorityLoss { lost, known, is_survivor };
@@ -78,6 +78,6 @@ fn while_lost(lost: &mut LostGroup, seen: &Observed<'_>, steps: &mut Vec<Replica
     if copies > 0 {
         steps.extend(loss.successor(seen));
     } else {
-        steps.extend(folder::without_copies(lost, seen, &loss.known));
+        steps.extend(directory::without_copies(lost, seen, &loss.known));
     }
 }

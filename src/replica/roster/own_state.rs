@@ -13,7 +13,7 @@ pub(crate) struct OwnState {
     // The driver writes these fields.
     /// The address at which others reach this replica, once it is known.
     pub(crate) address: Option<String>,
-    /// The revision of the restored backup in the data folder, or 0.
+    /// The revision of the restored backup in the data directory, or 0.
     pub(crate) restored: u64,
     /// See [`ReplicaDetails::deleted`](crate::api::locate::ReplicaDetails::deleted).
     pub(crate) deleted: Option<Vec<String>>,
@@ -59,7 +59,7 @@ pub(crate) struct OwnState {
     pub(crate) longest_session: Duration,
     /// When this replica's group has last lost a replica.
     pub(crate) lost_replica: Option<Instant>,
-    /// The previous process on the folder, if that did not shut down.
+    /// The previous process on the directory, if that did not shut down.
     pub(crate) earlier_process: Option<CrashedProcess>,
 }
 

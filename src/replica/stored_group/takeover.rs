@@ -6,7 +6,7 @@
 //! ```
 //!
 //! To replicas, the tool is a successor group that ends in order. So they prefer its saved state to
-//! their own folders. If the tool ends early, they claim the record after a permit, by rule 4.
+//! their own directories. If the tool ends early, they claim the record after a permit, by rule 4.
 
 use super::{AnchorContents, POLL, StoredGroup};
 use crate::anchor::AnchorSlot;
@@ -58,7 +58,7 @@ struct RecordBlock {
 impl StoredGroup {
     /// Ends the group, so that its data can be replaced. The call waits for one permit, unless the
     /// group has ended in order, or the [wait was ended](Self::end_wait).
-    /// **Writes that are only in the folders of replicas are lost** when
+    /// **Writes that are only in the directories of replicas are lost** when
     /// the [draft](Takeover::draft) is committed.
     ///
     /// Without `stops_replicas`, the call begins only if the record has missed three renewals, and
@@ -265,7 +265,7 @@ impl Takeover {
         &self.contents
     }
 
-    /// Starts a private node in the new `folder`, with the data of the file `backup`, or with no
+    /// Starts a private node in the new `dir`, with the data of the file `backup`, or with no
     /// data. Its revisions are above all earlier ones. If that data is not the complete [present
     /// saved state](AnchorContents::bytes), the call first waits for the old sessions to end, and
     /// each lease gets its full time to live again.
@@ -280,7 +280,7 @@ impl Takeover {
     pub fn draft<'a>(
         self,
         backup: Option<&'a Path>,
-        folder: &'a Path,
+        dir: &'a Path,
     ) -> BoxFuture<'a, Result<AnchorDraft>> {
         Box::pin(async move {
             let Self { mut block, contents } = self;
@@ -316,13 +316,12 @@ impl Takeover {
                     false => LeaseDeadlines::Restart,
                 };
                 let options = RestoreOptions { gap, disables_auth: false, deadlines };
-                let folder = folder.to_owned();
+                let dir = dir.to_owned();
                 let map_bytes = map_size::to_reserve(map_size::DEFAULT);
-                run_blocking(move || restore(&file, &folder, options, map_bytes, &|| true))
-                    .await??;
+                run_blocking(move || restore(&file, &dir, options, map_bytes, &|| true)).await??;
             }
             // Replicas of an older release could not restore a saved state of a higher level.
-            let builder = Node::builder(folder).hold_format_level();
+            let builder = Node::builder(dir).hold_format_level();
             // A restored state has the revision of the claim already.
             let builder =
                 if backup.is_some() { builder.revisions_without_clock() } else { builder };

@@ -29,7 +29,7 @@ const CORPUS_BYTES_MAX: u64 = 300 * 1024;
 type Seeds = Vec<(String, Vec<u8>)>;
 type MakeSeeds = fn() -> Seeds;
 
-/// Resolves a path relative to the root of the repository. A published package lacks the folders `tests` and `fuzz`, so
+/// Resolves a path relative to the root of the repository. A published package lacks the directories `tests` and `fuzz`, so
 /// the tests that need them return early there.
 fn path(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -39,13 +39,13 @@ fn is_package() -> bool {
     !path("tests").exists()
 }
 
-fn folder(target: &Target) -> PathBuf {
+fn dir(target: &Target) -> PathBuf {
     path("tests/corpus").join(target.name)
 }
 
 /// Reads the inputs of a target that are stored in the repository, by file name.
 fn corpus(target: &Target) -> BTreeMap<String, Vec<u8>> {
-    let files = fs::read_dir(folder(target)).expect("each target has a folder");
+    let files = fs::read_dir(dir(target)).expect("each target has a directory");
     let files = files.map(|file| file.unwrap().path());
     let named = |path: PathBuf| {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
@@ -99,12 +99,12 @@ fn the_stored_seed_inputs_equal_those_that_the_current_code_generates() {
 }
 
 #[test]
-fn each_corpus_folder_belongs_to_exactly_one_fuzz_target() {
+fn each_corpus_directory_belongs_to_exactly_one_fuzz_target() {
     if is_package() {
         return;
     }
-    for folder in fs::read_dir(path("tests/corpus")).unwrap() {
-        let name = folder.unwrap().file_name().to_string_lossy().into_owned();
+    for dir in fs::read_dir(path("tests/corpus")).unwrap() {
+        let name = dir.unwrap().file_name().to_string_lossy().into_owned();
         assert!(target(&name).is_some(), "nothing replays {name}");
     }
     let names: BTreeSet<&str> = TARGETS.iter().map(|target| target.name).collect();
@@ -130,10 +130,10 @@ fn a_decoder_that_allocates_for_an_unchecked_length_fails_the_heap_check() {
 #[ignore = "writes the corpus"]
 fn generate_the_initial_inputs() {
     for (target, seeds) in seeds() {
-        let folder = folder(target);
-        fs::create_dir_all(&folder).unwrap();
+        let dir = dir(target);
+        fs::create_dir_all(&dir).unwrap();
         for (name, seed) in seeds {
-            fs::write(folder.join(name), seed).unwrap();
+            fs::write(dir.join(name), seed).unwrap();
         }
     }
 }

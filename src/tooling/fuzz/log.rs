@@ -70,23 +70,23 @@ fn read_value(name: Meta, value: Bytes) {
 }
 
 /// Builds log files from the input, opens the log, reads all entries, appends an entry, and opens the log again.
-pub(crate) fn log(folder: &Path, input: &[u8]) {
-    let folder = folder.join("log");
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir(&folder).expect("a folder can be created");
+pub(crate) fn log(dir: &Path, input: &[u8]) {
+    let dir = dir.join("log");
+    let _ = fs::remove_dir_all(&dir);
+    fs::create_dir(&dir).expect("a directory can be created");
     let Ok(files) = files(input) else { return };
     for (number, bytes) in (1..).zip(files) {
-        let file = folder.join(segment::name(number));
+        let file = dir.join(segment::name(number));
         fs::write(file, bytes).expect("a file can be written");
     }
-    let Ok((mut disk, found)) = Disk::open(&folder, SEGMENT_BYTES) else { return };
+    let Ok((mut disk, found)) = Disk::open(&dir, SEGMENT_BYTES) else { return };
     let Ok(next) = read(&found) else { return };
     let mut writing = Writing::default();
     let id = log_id(LogPosition { term: 1, node: 1, index: next });
     writing.entry(&Entry::new(id, EntryPayload::Blank));
     disk.write(writing, || true).expect("an entry can be written");
     let (_, found) =
-        Disk::open(&folder, SEGMENT_BYTES).expect("a log that was opened once opens again");
+        Disk::open(&dir, SEGMENT_BYTES).expect("a log that was opened once opens again");
     assert_eq!(found.last, Some(id));
     assert_eq!(read(&found).ok(), Some(next + 1));
 }

@@ -117,7 +117,7 @@ pub(crate) fn founding(input: &[u8]) {
         5 => {
             // Prepend the correct checksum line. Otherwise the decoder would refuse nearly every input at once.
             let head = format!("crc32c {:08x}\n", crc32c::crc32c(bytes));
-            drop(crate::raft::folders::log_link::LogLink::decode(
+            drop(crate::raft::directories::log_link::LogLink::decode(
                 &[head.as_bytes(), bytes].concat(),
             ));
         }

@@ -7,7 +7,7 @@
 
 #[cfg(test)]
 mod corpus;
-mod folder;
+mod directory;
 
 use crate::api::{self, Proposal, Request, Response};
 use crate::client::{Codec, Edit};
@@ -18,14 +18,14 @@ use crate::types::TxnOutcome;
 use crate::wire;
 use crate::{member, raft};
 use bytes::Bytes;
-use folder::in_folder;
+use directory::in_directory;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A fuzz target: a function that decodes untrusted bytes, with a limit on its heap use.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// The name of the target, and of its folder in the corpus.
+    /// The name of the target, and of its directory in the corpus.
     pub name: &'static str,
     run: fn(&[u8]),
     heap: Heap,
@@ -75,12 +75,20 @@ pub const TARGETS: &[Target] = &[
     Target { name: "peer_call", run: member::fuzz::peer_call, heap: RECORDS },
     Target { name: "founding", run: member::fuzz::founding, heap: COLD },
     Target { name: "log_record", run: raft::log::fuzz::record, heap: COLD },
-    Target { name: "log", run: |input| in_folder(raft::log::fuzz::log, input), heap: STATE },
+    Target { name: "log", run: |input| in_directory(raft::log::fuzz::log, input), heap: STATE },
     Target { name: "tables", run: mvcc::fuzz::tables, heap: RECORDS },
-    Target { name: "snapshot", run: |input| in_folder(mvcc::fuzz::snapshot, input), heap: STATE },
-    Target { name: "backup", run: |input| in_folder(mvcc::fuzz::backup, input), heap: STATE },
-    Target { name: "apply", run: |input| in_folder(mvcc::fuzz::apply, input), heap: COMMANDS },
-    Target { name: "lmdb_file", run: |input| in_folder(mvcc::fuzz::lmdb_file, input), heap: FILE },
+    Target {
+        name: "snapshot",
+        run: |input| in_directory(mvcc::fuzz::snapshot, input),
+        heap: STATE,
+    },
+    Target { name: "backup", run: |input| in_directory(mvcc::fuzz::backup, input), heap: STATE },
+    Target { name: "apply", run: |input| in_directory(mvcc::fuzz::apply, input), heap: COMMANDS },
+    Target {
+        name: "lmdb_file",
+        run: |input| in_directory(mvcc::fuzz::lmdb_file, input),
+        heap: FILE,
+    },
     Target { name: "token", run: member::credentials::fuzz::token, heap: ANSWERS },
     Target { name: "key_set", run: member::credentials::fuzz::key_set, heap: ANSWERS },
     Target { name: "anchor", run: crate::anchor::fuzz::objects, heap: RECORDS },

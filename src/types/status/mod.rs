@@ -15,8 +15,8 @@ use std::time::Duration;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// # let client = node.client();
 /// let id = client.lease_grant(std::time::Duration::from_secs(30)).await?.id;
 /// let status = client.lease_time_to_live(id).await?.expect("it exists");
@@ -167,8 +167,8 @@ impl Status {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// let node = quorate::Node::builder(dir.path()).solo().await?;
 /// assert_eq!(node.status().role, Some(quorate::admin::Role::Leader));
 /// # Ok(()) }
 /// ```
@@ -221,8 +221,8 @@ pub enum SessionOwner {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let folder = tempfile::tempdir()?;
-/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let dir = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(dir.path()).solo().await?;
 /// for member in node.client().members().await? {
 ///     println!("{} at {}: voter {}, lacks {:?}", member.id, member.address, member.is_voter, member.behind);
 /// }

@@ -25,9 +25,9 @@ fn expired_params(names: &[&str]) -> CertificateParams {
     params
 }
 
-/// An authority, and a folder with the certificates that it has signed.
+/// An authority, and a directory with the certificates that it has signed.
 pub(crate) struct Authority {
-    folder: TempDir,
+    dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -38,7 +38,7 @@ impl Authority {
 
     /// Replaces the authority by a new authority with the same name, and overwrites `ca.pem`.
     pub(crate) fn renew(&mut self) {
-        self.issuer = Self::issuer(&self.folder, params(&[]));
+        self.issuer = Self::issuer(&self.dir, params(&[]));
     }
 
     /// An authority whose own certificate has expired.
@@ -47,16 +47,16 @@ impl Authority {
     }
 
     fn with(params: CertificateParams) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let issuer = Self::issuer(&folder, params);
-        Self { folder, issuer }
+        let dir = tempfile::tempdir().unwrap();
+        let issuer = Self::issuer(&dir, params);
+        Self { dir, issuer }
     }
 
-    fn issuer(folder: &TempDir, mut params: CertificateParams) -> Issuer<'static, KeyPair> {
+    fn issuer(dir: &TempDir, mut params: CertificateParams) -> Issuer<'static, KeyPair> {
         let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let certificate = params.self_signed(&key).unwrap();
-        fs::write(folder.path().join("ca.pem"), certificate.pem()).unwrap();
+        fs::write(dir.path().join("ca.pem"), certificate.pem()).unwrap();
         Issuer::new(params, key)
     }
 
@@ -123,7 +123,7 @@ impl Authority {
     }
 
     pub(crate) fn path(&self, file: &str) -> PathBuf {
-        self.folder.path().join(file)
+        self.dir.path().join(file)
     }
 
     /// TLS settings that trust this authority and show no certificate.

@@ -12,8 +12,8 @@ use tracing::Level;
 
 /// Reads a file from `tests/keys`: keys and certificates that the tests cannot generate.
 fn sample(name: &str) -> Vec<u8> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/keys");
-    fs::read(folder.join(name)).unwrap()
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/keys");
+    fs::read(dir.join(name)).unwrap()
 }
 
 /// The certificate, key and authority files of a member. Each test replaces the files that it examines.

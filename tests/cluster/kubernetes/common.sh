@@ -1,4 +1,4 @@
-# The folders of the cluster, and the functions that all scripts use.
+# The directories of the cluster, and the functions that all scripts use.
 
 HERE=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 CLUSTER=$HERE/cluster

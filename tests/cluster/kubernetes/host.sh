@@ -10,7 +10,7 @@ need() {
 }
 
 check_host() {
-    local controller folder kind
+    local controller directory kind
     [ "$(uname)" = Linux ] || fail "the cluster needs Linux"
     ((EUID == 0)) || fail "the cluster needs root"
     [[ $NODES = [1-9] ]] || fail "NODES has to be a number from 1 to 9"
@@ -29,8 +29,8 @@ check_host() {
     done
     unshare --net nft -f "$HERE/kubernetes/dns.nft" || fail "the kernel lacks NAT with nftables"
     grep -qw overlay /proc/filesystems || fail "the kernel lacks overlayfs: \`modprobe overlay\`"
-    for folder in "$HERE" "$DIR" "$TOOLS"; do
-        [[ ! $folder =~ ^/(run|var/lib|var/log)/ ]] ||
-            fail "the nodes cannot see $folder, because each has its own ${BASH_REMATCH[0]}"
+    for directory in "$HERE" "$DIR" "$TOOLS"; do
+        [[ ! $directory =~ ^/(run|var/lib|var/log)/ ]] ||
+            fail "the nodes cannot see $directory, because each has its own ${BASH_REMATCH[0]}"
     done
 }

@@ -15,29 +15,29 @@ load_image() {
 
 # make_image NAME:TAG PROGRAM...: writes an archive in the format of `docker save`.
 make_image() {
-    local folder program digest
-    folder=$(mktemp -d -p "$DIR")
-    mkdir -p "$folder"/files/{bin,etc,tmp}
-    echo "hosts: files dns" > "$folder/files/etc/nsswitch.conf"
+    local directory program digest
+    directory=$(mktemp -d -p "$DIR")
+    mkdir -p "$directory"/files/{bin,etc,tmp}
+    echo "hosts: files dns" > "$directory/files/etc/nsswitch.conf"
     for program in "${@:2}"; do
-        copy_program "$program" "$folder/files"
+        copy_program "$program" "$directory/files"
     done
     # With a fixed time and order the same programs give the same layer, which a node stores once.
-    tar -C "$folder/files" --mode=a+rX --mtime=@0 --sort=name -cf "$folder/layer.tar" .
-    digest=$(sha256sum < "$folder/layer.tar" | cut -c-64)
-    cat > "$folder/config.json" << END
+    tar -C "$directory/files" --mode=a+rX --mtime=@0 --sort=name -cf "$directory/layer.tar" .
+    digest=$(sha256sum < "$directory/layer.tar" | cut -c-64)
+    cat > "$directory/config.json" << END
 {"os": "linux", "architecture": "$(dpkg --print-architecture)",
  "config": {"Env": ["PATH=/bin"], "Cmd": ["${2##*/}"]},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$digest"]}}
 END
-    cat > "$folder/manifest.json" << END
+    cat > "$directory/manifest.json" << END
 [{"Config": "config.json", "RepoTags": ["$1"], "Layers": ["layer.tar"]}]
 END
-    tar -C "$folder" -cf "$(archive_of "$1")" manifest.json config.json layer.tar
-    rm -r "$folder"
+    tar -C "$directory" -cf "$(archive_of "$1")" manifest.json config.json layer.tar
+    rm -r "$directory"
 }
 
-# copy_program PROGRAM FOLDER
+# copy_program PROGRAM DIR
 copy_program() {
     local path library
     path=$(type -P "$1") || fail "there is no program $1"

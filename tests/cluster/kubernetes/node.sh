@@ -1,4 +1,4 @@
-# A node: containerd and a kubelet. Its disk is the folder DIR/nodeN.
+# A node: containerd and a kubelet. Its disk is the directory DIR/nodeN.
 
 PROCESSORS=32
 
@@ -45,9 +45,9 @@ replace_sysctls() {
     done
 }
 
-# The kubelet counts these folders. With the processors of a small host, the requests of the
+# The kubelet counts these directories. With the processors of a small host, the requests of the
 # manifests would leave no room for scenarios side by side. Pods mount their own /sys.
-# The folders have no topology, because the kubelet would write that into a real cpuset.
+# The directories have no topology, because the kubelet would write that into a real cpuset.
 replace_processors() {
     local number
     mount -t tmpfs tmpfs /sys/devices/system

@@ -32,8 +32,8 @@ fn is_wrong_address(error: &Error, typed: &str) {
 
 #[tokio::test]
 async fn a_client_connects_to_an_address_in_any_spelling() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).listen(" http://127.0.0.1:0/\n").solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).listen(" http://127.0.0.1:0/\n").solo().await.unwrap();
     let port = node.local_address().unwrap().port();
     let kept = Kept::write(&node.client(), "k").await;
     for typed in [
@@ -53,8 +53,8 @@ async fn a_client_connects_to_an_address_in_any_spelling() {
 
 #[tokio::test]
 async fn an_invalid_address_is_refused_at_once_with_an_error_that_quotes_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let (data, own) = (folder.path().join("data"), "127.0.0.1:7401");
+    let dir = tempfile::tempdir().unwrap();
+    let (data, own) = (dir.path().join("data"), "127.0.0.1:7401");
     let node = || builder(&data).listen(own);
     let began = Instant::now();
     for (typed, text) in WRONG {
@@ -92,13 +92,13 @@ async fn an_invalid_address_is_refused_at_once_with_an_error_that_quotes_it() {
     let deaf = builder(&data).advertise(own).join(["127.0.0.1:7402"]).await;
     refused(deaf, ErrorKind::InvalidInput, "say listen()");
     assert!(began.elapsed() < AT_ONCE, "the checks took {:?}", began.elapsed());
-    assert!(!data.exists(), "the data folder was created");
+    assert!(!data.exists(), "the data directory was created");
 }
 
 /// Each founder gets the list in another spelling, and yet another one after the restart.
 #[tokio::test]
 async fn founders_that_spell_the_same_addresses_differently_form_one_group() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [a, b, c] = [(); 3].map(|()| crate::kit::free_port());
     let lists = [
         vec![format!("127.0.0.1:{a}, 127.0.0.1:{b},\n127.0.0.1:{c}\n")],
@@ -114,7 +114,7 @@ async fn founders_that_spell_the_same_addresses_differently_form_one_group() {
         [format!("localhost:{a}"), format!("127.0.0.1:{b} "), format!("tcp://127.0.0.1:{c}")];
     let start = async |turn: usize| {
         let node = |member: usize| {
-            let data = folder.path().join(member.to_string());
+            let data = dir.path().join(member.to_string());
             builder(&data).listen(&listen[member]).form(lists[(member + turn) % 3].clone())
         };
         let nodes: Vec<Node> =
@@ -140,9 +140,9 @@ async fn founders_that_spell_the_same_addresses_differently_form_one_group() {
 }
 
 /// A group of one founder that others can join.
-async fn founder(folder: &Path) -> (Node, String) {
+async fn founder(dir: &Path) -> (Node, String) {
     let address = addresses(1).remove(0);
-    let node = builder(&folder.join("founder")).listen(&address).form([&address]).await.unwrap();
+    let node = builder(&dir.join("founder")).listen(&address).form([&address]).await.unwrap();
     node.ready().await.unwrap();
     (node, address)
 }
@@ -151,10 +151,10 @@ async fn founder(folder: &Path) -> (Node, String) {
 /// ever.
 #[tokio::test]
 async fn a_join_is_refused_if_the_advertised_address_does_not_lead_to_the_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let (first, seed) = founder(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (first, seed) = founder(dir.path()).await;
     let own = addresses(1).remove(0);
-    let node = || -> NodeBuilder { builder(&folder.path().join("new")).listen(&own) };
+    let node = || -> NodeBuilder { builder(&dir.path().join("new")).listen(&own) };
 
     // No process listens at the advertised address. It may come up later, so the join retries until `patience` has
     // passed.
@@ -180,7 +180,7 @@ async fn a_join_is_refused_if_the_advertised_address_does_not_lead_to_the_node()
                 caller.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").await;
         }
     };
-    let alone = builder(&folder.path().join("solo")).listen("127.0.0.1:0").solo().await.unwrap();
+    let alone = builder(&dir.path().join("solo")).listen("127.0.0.1:0").solo().await.unwrap();
     let other = alone.local_address().unwrap().to_string();
     let refusals = async {
         for (taken, text) in [
@@ -208,7 +208,7 @@ async fn a_join_is_refused_if_the_advertised_address_does_not_lead_to_the_node()
         "a refused node is still a member"
     );
 
-    // With its own address, in any spelling, the same folder can join.
+    // With its own address, in any spelling, the same directory can join.
     let joined =
         node().advertise(format!(" http://{own}/")).join([format!("tcp://{seed}")]).await.unwrap();
     joined.ready().await.unwrap();
@@ -222,14 +222,14 @@ async fn a_join_is_refused_if_the_advertised_address_does_not_lead_to_the_node()
 /// The others report which founder they cannot reach. That founder reaches them, so it learns about it from them.
 #[tokio::test]
 async fn an_error_tells_a_founder_that_the_others_cannot_reach_its_address() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [own, advertised, other] = [(); 3].map(|()| addresses(1).remove(0));
     let list = [advertised.clone(), other.clone()];
-    let waiting = builder(&folder.path().join("other")).listen(&other).form(list.clone());
+    let waiting = builder(&dir.path().join("other")).listen(&other).form(list.clone());
     let told = async {
         let began = Instant::now();
         loop {
-            let node = builder(&folder.path().join("own")).listen(&own).advertise(&advertised);
+            let node = builder(&dir.path().join("own")).listen(&own).advertise(&advertised);
             let error = node.patience(HEARTBEAT).form(list.clone()).await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
             if error.to_string().contains(&format!("none of them has reached it at {advertised}")) {
@@ -248,10 +248,10 @@ async fn an_error_tells_a_founder_that_the_others_cannot_reach_its_address() {
 /// The DNS name of a new host may take time to spread, or its port may not be open yet.
 #[tokio::test]
 async fn a_join_succeeds_as_soon_as_the_advertised_address_can_be_reached() {
-    let folder = tempfile::tempdir().unwrap();
-    let (first, seed) = founder(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (first, seed) = founder(dir.path()).await;
     let [own, outside] = [addresses(1).remove(0), addresses(1).remove(0)];
-    let joining = builder(&folder.path().join("new"))
+    let joining = builder(&dir.path().join("new"))
         .listen(&own)
         .advertise(&outside)
         .patience(PATIENCE)

@@ -1,4 +1,4 @@
-//! Wrong lists of founders, and founders whose data folder was wiped.
+//! Wrong lists of founders, and founders whose data directory was wiped.
 
 use super::{Kept, builder, refused, refused_for_now};
 use crate::kit::group::Nodes;
@@ -12,8 +12,8 @@ use tokio::time::timeout;
 /// How long a founder waits in these tests for founders that are not running.
 const SHORT: Duration = Duration::from_millis(200);
 
-async fn form(folder: &Path, own: &str, list: &[&String]) -> Result<Node> {
-    builder(folder).listen(own).patience(SHORT).form(list.iter().copied()).await
+async fn form(dir: &Path, own: &str, list: &[&String]) -> Result<Node> {
+    builder(dir).listen(own).patience(SHORT).form(list.iter().copied()).await
 }
 
 fn is_bad_list(result: Result<Node>, text: &str) {
@@ -22,9 +22,9 @@ fn is_bad_list(result: Result<Node>, text: &str) {
 }
 
 #[tokio::test]
-async fn an_invalid_list_of_founders_is_refused_before_the_data_folder_is_created() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+async fn an_invalid_list_of_founders_is_refused_before_the_data_directory_is_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let mut found = addresses(3);
     found.sort();
     let [a, b, c] = &found[..] else { unreachable!() };
@@ -45,16 +45,16 @@ async fn an_invalid_list_of_founders_is_refused_before_the_data_folder_is_create
         let error = refused(form(&data, a, &[a, &wrong]).await, ErrorKind::InvalidInput, &wrong);
         assert!(matches!(error.reason(), Reason::BadAddress { .. }), "{error:?}");
     }
-    assert!(!data.exists(), "the data folder was created");
+    assert!(!data.exists(), "the data directory was created");
 }
 
 /// One process that is listed with two addresses would have two votes.
 #[tokio::test]
 async fn a_founder_that_is_listed_with_two_addresses_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let port = crate::kit::free_port();
     let (own, alias) = (format!("127.0.0.1:{port}"), format!("localhost:{port}"));
-    let error = form(folder.path(), &own, &[&own, &alias]).await.unwrap_err();
+    let error = form(dir.path(), &own, &[&own, &alias]).await.unwrap_err();
     // If "localhost" resolves to another address first, the founder is only unreachable.
     if error.kind() != ErrorKind::Unavailable {
         let text = "are one and the same node";
@@ -65,29 +65,28 @@ async fn a_founder_that_is_listed_with_two_addresses_is_refused() {
 /// If founders have different lists or group names, no group forms, and each error shows both lists.
 #[tokio::test]
 async fn founders_with_different_member_lists_or_group_names_fail_to_form_a_group() {
-    let folders: Vec<TempDir> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
+    let dirs: Vec<TempDir> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
     let found = addresses(3);
     let [a, b, c] = &found[..] else { unreachable!() };
     for _ in 0..5 {
-        let patient = |folder: &TempDir, own: &String, list: &[&String]| {
+        let patient = |dir: &TempDir, own: &String, list: &[&String]| {
             let patience = Duration::from_secs(20);
             let list: Vec<String> = list.iter().map(|address| (*address).clone()).collect();
-            builder(folder.path()).listen(own).patience(patience).form(list)
+            builder(dir.path()).listen(own).patience(patience).form(list)
         };
         let (first, second) =
-            futures::join!(patient(&folders[0], a, &[a, b]), patient(&folders[1], b, &[a, b, c]));
+            futures::join!(patient(&dirs[0], a, &[a, b]), patient(&dirs[1], b, &[a, b, c]));
         for error in [first, second] {
             let error = refused(error, ErrorKind::WrongGroup, " would found \"\" with ");
             assert!(matches!(error.reason(), Reason::FoundersDiffer { .. }), "{error:?}");
             found.iter().for_each(|it| assert!(error.to_string().contains(it), "{error}"));
         }
-        let named = |folder: &TempDir, own: &String, name: &str| {
+        let named = |dir: &TempDir, own: &String, name: &str| {
             let patience = Duration::from_secs(20);
             let list = [a.clone(), b.clone()];
-            builder(folder.path()).group_name(name).listen(own).patience(patience).form(list)
+            builder(dir.path()).group_name(name).listen(own).patience(patience).form(list)
         };
-        let (first, second) =
-            futures::join!(named(&folders[0], a, "x"), named(&folders[1], b, "y"));
+        let (first, second) = futures::join!(named(&dirs[0], a, "x"), named(&dirs[1], b, "y"));
         for error in [first, second] {
             let error = refused(error, ErrorKind::WrongGroup, "\"x\" with ");
             assert!(matches!(error.reason(), Reason::FoundersDiffer { .. }), "{error:?}");
@@ -97,7 +96,7 @@ async fn founders_with_different_member_lists_or_group_names_fail_to_form_a_grou
     // The failed founding has not bound them to a group: with the same list they form one, in any order.
     let (list, turned) = ([a, b], [b, a]);
     let patient =
-        |member: usize, own: &str| builder(folders[member].path()).listen(own).patience(PATIENCE);
+        |member: usize, own: &str| builder(dirs[member].path()).listen(own).patience(PATIENCE);
     let (first, second) = futures::join!(patient(0, a).form(list), patient(1, b).form(turned));
     let (first, second) = (first.unwrap(), second.unwrap());
     first.ready().await.unwrap();
@@ -106,18 +105,18 @@ async fn founders_with_different_member_lists_or_group_names_fail_to_form_a_grou
     second.shutdown().await.unwrap();
 }
 
-/// The error names the founders that are unreachable, and the data folder can be used again.
+/// The error names the founders that are unreachable, and the data directory can be used again.
 #[tokio::test]
 async fn a_founder_that_cannot_reach_other_founders_names_them_in_its_error() {
-    let folders: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
+    let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let mut found = addresses(3);
     found.sort();
     let [a, b, c] = &found[..] else { unreachable!() };
     let all = [a, b, c];
-    let alone = form(folders[0].path(), a, &all).await;
+    let alone = form(dirs[0].path(), a, &all).await;
     is_unreachable(alone, [b, c]);
     let (first, second) =
-        futures::join!(form(folders[0].path(), a, &all), form(folders[1].path(), b, &all));
+        futures::join!(form(dirs[0].path(), a, &all), form(dirs[1].path(), b, &all));
     for error in [first, second] {
         let error = refused_for_now(error, ErrorKind::Unavailable, "the group is not founded");
         assert!(error.to_string().contains(c.as_str()), "{error}");
@@ -125,7 +124,7 @@ async fn a_founder_that_cannot_reach_other_founders_names_them_in_its_error() {
     }
     let start = |member: usize| {
         let patience = Duration::from_secs(20);
-        builder(folders[member].path()).listen(all[member]).patience(patience).form(all)
+        builder(dirs[member].path()).listen(all[member]).patience(patience).form(all)
     };
     let (first, second, third) = futures::join!(start(0), start(1), start(2));
     let nodes = [first.unwrap(), second.unwrap(), third.unwrap()];
@@ -139,12 +138,12 @@ async fn a_founder_that_cannot_reach_other_founders_names_them_in_its_error() {
 /// If an address of the list leads to a member of another group, the founder refuses to start.
 #[tokio::test]
 async fn a_founder_refuses_to_start_if_a_listed_address_belongs_to_another_group() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let other = tempfile::tempdir().unwrap();
     let found = addresses(2);
     let solo = builder(other.path()).listen(&found[1]).solo().await.unwrap();
     let kept = Kept::write(&solo.client(), "k").await;
-    let started = form(folder.path(), &found[0], &[&found[0], &found[1]]).await;
+    let started = form(dir.path(), &found[0], &[&found[0], &found[1]]).await;
     let error = refused(started, ErrorKind::WrongGroup, &found[1]);
     assert!(matches!(error.reason(), Reason::FoundersDiffer { .. }), "{error:?}");
     kept.check(&solo.client()).await;
@@ -195,7 +194,7 @@ fn is_unreachable(result: Result<Node>, others: [&String; 2]) {
     }
 }
 
-/// Restarts one founder with a wiped folder: while the others run, while they are down, and after one of them is back.
+/// Restarts one founder with a wiped directory: while the others run, while they are down, and after one of them is back.
 /// The wiped founder never votes and never founds a second group.
 async fn wiped(member: usize) {
     let mut trio = Nodes::calm().await;
@@ -217,7 +216,7 @@ async fn wiped(member: usize) {
     }
     let silent = [&trio.addresses[others[0]], &trio.addresses[others[1]]];
     is_unreachable(wiped(&trio).await, silent);
-    // The result is the same whether the folder was wiped again or is left from the previous attempt.
+    // The result is the same whether the directory was wiped again or is left from the previous attempt.
     trio.wipe(member);
     is_unreachable(wiped(&trio).await, silent);
 
@@ -242,7 +241,7 @@ async fn wiped(member: usize) {
 }
 
 #[tokio::test]
-async fn a_founder_that_restarts_with_a_wiped_data_folder_is_refused() {
+async fn a_founder_that_restarts_with_a_wiped_data_directory_is_refused() {
     wiped(2).await;
 }
 
@@ -254,7 +253,7 @@ async fn the_first_founder_is_refused_after_a_wipe_and_founds_no_second_group() 
 
 /// Two wiped founders of three are a majority, but must not found a group while the third still has its data.
 #[tokio::test]
-async fn a_majority_of_founders_with_wiped_data_folders_forms_no_second_group() {
+async fn a_majority_of_founders_with_wiped_data_directories_forms_no_second_group() {
     let mut trio = Nodes::start(3).await;
     let group = trio.group();
     let kept = Kept::write(&trio.client(0), "k").await;

@@ -8,14 +8,14 @@
 //! | `requests` | keys, values, transactions, leases, revisions |
 //! | `options` | settings of a node, addresses, ports |
 //! | `addresses` | addresses as people type them, and addresses that do not lead to a member |
-//! | `folders` | data folders that belong to another member, are open, or are not writable |
-//! | `damage` | data folders that changed while the node was down |
-//! | `founders` | lists of members, and founders with wiped folders |
+//! | `directories` | data directories that belong to another member, are open, or are not writable |
+//! | `damage` | data directories that changed while the node was down |
+//! | `founders` | lists of members, and founders with wiped directories |
 //! | `peers` | connections with a wrong identity, version or content |
 
 mod addresses;
 mod damage;
-mod folders;
+mod directories;
 mod founders;
 mod options;
 mod peers;
@@ -56,14 +56,14 @@ fn checked<T: Debug>(result: Result<T>, kind: ErrorKind, text: &str) -> Error {
 }
 
 /// A node builder with the short heartbeat of the tests.
-pub(crate) fn builder(folder: &Path) -> NodeBuilder {
-    Node::builder(folder).heartbeat(HEARTBEAT)
+pub(crate) fn builder(dir: &Path) -> NodeBuilder {
+    Node::builder(dir).heartbeat(HEARTBEAT)
 }
 
 /// A group of one that several tests share. It ends when the last of them drops it.
 struct Solo {
     node: Node,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Solo {
@@ -73,9 +73,9 @@ impl Solo {
         if let Some(solo) = shared.upgrade() {
             return solo;
         }
-        let folder = tempfile::tempdir().unwrap();
-        let node = builder(folder.path()).listen("127.0.0.1:0").solo().await.unwrap();
-        let solo = Arc::new(Self { node, _folder: folder });
+        let dir = tempfile::tempdir().unwrap();
+        let node = builder(dir.path()).listen("127.0.0.1:0").solo().await.unwrap();
+        let solo = Arc::new(Self { node, _dir: dir });
         *shared = Arc::downgrade(&solo);
         solo
     }

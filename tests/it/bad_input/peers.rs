@@ -300,7 +300,7 @@ async fn unfinished_snapshots_of_many_senders_use_limited_disk_space() {
     let states = states.filter(|it| it.as_ref().unwrap().path().is_dir()).count();
     assert!(
         states <= 6,
-        "{states} folders: expected the log, the state and a few unfinished snapshots"
+        "{states} directories: expected the log, the state and a few unfinished snapshots"
     );
     group.end().await;
 }

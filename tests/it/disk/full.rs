@@ -20,19 +20,19 @@ use tokio::time::{sleep, timeout};
 /// More readers than fit on the first two pages of LMDB's reader table.
 const READERS: usize = 200;
 
-/// The free space in bytes when a folder is created: from none to more than enough.
+/// The free space in bytes when a directory is created: from none to more than enough.
 fn little() -> impl Iterator<Item = usize> {
     (0..6).chain(19..25).chain([32, 48, 64, 80, 256, 512]).map(|pages| pages * 4096)
 }
 
-/// Checks that the error says that the disk is full, and names a file of the folder and the free space.
+/// Checks that the error says that the disk is full, and names a file of the directory and the free space.
 #[track_caller]
-fn check_full(error: &Error, folder: &Path) {
+fn check_full(error: &Error, dir: &Path) {
     let text = error.to_string();
     assert_eq!(error.kind(), ErrorKind::Storage, "{text}");
     assert!(matches!(error.reason(), Reason::DiskFailed { .. }), "{text}");
     assert!(text.starts_with("disk full: cannot "), "{text}");
-    assert!(text.contains(folder.to_str().unwrap()), "{text}");
+    assert!(text.contains(dir.to_str().unwrap()), "{text}");
     assert!(text.contains(" bytes left: No space left on device"), "{text}");
 }
 
@@ -64,7 +64,7 @@ async fn read_at_once(node: &Node) {
 async fn many_readers_on_a_full_disk_do_not_crash_the_process() {
     const NAME: &str = "disk::full::many_readers_on_a_full_disk_do_not_crash_the_process";
     let Some(disk) = enter(NAME, "16m") else { return };
-    let data = disk.folder("data");
+    let data = disk.dir("data");
     let start = || builder(&data).solo();
     let node = start().await.unwrap();
     node.client().put("k", "v").await.unwrap();
@@ -92,7 +92,7 @@ async fn a_start_fails_on_a_full_disk_and_succeeds_when_there_is_space() {
     let Some(disk) = enter(NAME, "8m") else { return };
     let mut refused = 0;
     for left in little() {
-        let data = disk.folder(&format!("with-{left}"));
+        let data = disk.dir(&format!("with-{left}"));
         disk.fill_but(left);
         match timeout(PATIENCE, builder(&data).solo()).await.expect("the start hangs") {
             Ok(node) => drop(node.shutdown().await),
@@ -117,7 +117,7 @@ async fn a_restore_fails_on_a_full_disk_and_succeeds_when_there_is_space() {
     const NAME: &str =
         "disk::full::a_restore_fails_on_a_full_disk_and_succeeds_when_there_is_space";
     let Some(disk) = enter(NAME, "8m") else { return };
-    let (path, old) = (disk.folder("backup"), disk.folder("old"));
+    let (path, old) = (disk.dir("backup"), disk.dir("old"));
     let node = builder(&old).solo().await.unwrap();
     for number in 0..10 {
         node.client().put(format!("k{number}"), vec![7; 20_000]).await.unwrap();
@@ -127,7 +127,7 @@ async fn a_restore_fails_on_a_full_disk_and_succeeds_when_there_is_space() {
     fs::remove_dir_all(&old).unwrap();
     let mut refused = 0;
     for left in little() {
-        let data = disk.folder(&format!("with-{left}"));
+        let data = disk.dir(&format!("with-{left}"));
         disk.fill_but(left);
         let is_restored = match Backup::restore(&path, &data).await {
             Ok(_) => true,
@@ -156,7 +156,7 @@ async fn a_restore_fails_on_a_full_disk_and_succeeds_when_there_is_space() {
 async fn a_member_fails_if_another_process_fills_its_disk() {
     const NAME: &str = "disk::full::a_member_fails_if_another_process_fills_its_disk";
     let Some(disk) = enter(NAME, "24m") else { return };
-    let data = disk.folder("data");
+    let data = disk.dir("data");
     let node = builder(&data).solo().await.unwrap();
     let client = node.client();
     let kept = client.put("kept", "v").await.unwrap();
@@ -199,8 +199,8 @@ async fn writes_are_refused_before_a_file_reaches_the_size_limit_of_the_process(
     if !is_alone_with_file_limit(limit, NAME) {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     assert!(node.status().quota < limit);
     for number in 0..80 {
         match node.client().put(format!("k{number}"), vec![7; 1_000_000]).await {
@@ -222,14 +222,14 @@ async fn a_start_is_refused_if_the_file_size_limit_is_below_the_log_size() {
     if !is_alone_with_file_limit(1_024_000, NAME) {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let error = builder(&data).solo().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Storage);
     let text = "disk full by the limit to the size of files (ulimit -f): cannot write to ";
     assert!(error.to_string().starts_with(text), "{error}");
     assert!(error.to_string().contains("and 1024000 allowed"), "{error}");
-    assert!(!data.exists(), "the data folder was created");
+    assert!(!data.exists(), "the data directory was created");
 }
 
 #[needs(mount_namespaces)]
@@ -238,7 +238,7 @@ async fn a_nearly_full_disk_of_the_log_stops_writes_before_the_member_fails() {
     let test = "disk::full::a_nearly_full_disk_of_the_log_stops_writes_before_the_member_fails";
     let Some(disk) = enter(test, "64m") else { return };
     let data = tempfile::tempdir().unwrap();
-    let node = builder(data.path()).snapshot_every(1000).log_dir(disk.folder("log"));
+    let node = builder(data.path()).snapshot_every(1000).log_dir(disk.dir("log"));
     let node = node.solo().await.unwrap();
     node.client().put("k", "v").await.unwrap();
     let is_short = async |expected: bool| {
@@ -248,10 +248,10 @@ async fn a_nearly_full_disk_of_the_log_stops_writes_before_the_member_fails() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    fs::write(disk.folder("other"), vec![1; 56 << 20]).unwrap();
+    fs::write(disk.dir("other"), vec![1; 56 << 20]).unwrap();
     timeout(PATIENCE, is_short(true)).await.unwrap();
     assert_eq!(node.client().put("k", "v").await.unwrap_err().kind(), ErrorKind::NoSpace);
-    fs::remove_file(disk.folder("other")).unwrap();
+    fs::remove_file(disk.dir("other")).unwrap();
     timeout(PATIENCE, is_short(false)).await.unwrap();
     node.client().put("k", "v").await.unwrap();
 }

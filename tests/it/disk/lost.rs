@@ -37,8 +37,8 @@ async fn an_idle_member_fails_if_a_data_file_is_moved_and_can_restart_once_it_is
     let outside = ["data", "data/raft", "log", "log/raft-log", "log/OWNER", "log/LOCK"];
     let inside = inside.into_iter().map(|name| (name, false));
     let cases = inside.chain(outside.map(|name| (name, true))).map(async |(name, has_log_dir)| {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().canonicalize().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
         let start = || match builder(&root.join("data")) {
             builder if has_log_dir => builder.log_dir(root.join("log")).solo(),
             builder => builder.solo(),
@@ -61,10 +61,10 @@ async fn an_idle_member_fails_if_a_data_file_is_moved_and_can_restart_once_it_is
 }
 
 #[tokio::test]
-async fn no_write_is_acknowledged_after_the_folder_was_deleted_or_replaced_by_a_copy() {
+async fn no_write_is_acknowledged_after_the_directory_was_deleted_or_replaced_by_a_copy() {
     for is_replaced in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let (data, copy) = (folder.path().join("data"), folder.path().join("copy"));
+        let dir = tempfile::tempdir().unwrap();
+        let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
         let node = builder(&data).solo().await.unwrap();
         node.client().put("k", "v").await.unwrap();
         assert!(Command::new("cp").arg("-R").args([&data, &copy]).status().unwrap().success());
@@ -82,9 +82,9 @@ async fn no_write_is_acknowledged_after_the_folder_was_deleted_or_replaced_by_a_
 }
 
 #[tokio::test]
-async fn a_member_keeps_its_relative_folder_when_the_working_directory_changes() {
+async fn a_member_keeps_its_relative_directory_when_the_working_directory_changes() {
     if !is_alone(
-        "disk::lost::a_member_keeps_its_relative_folder_when_the_working_directory_changes",
+        "disk::lost::a_member_keeps_its_relative_directory_when_the_working_directory_changes",
     ) {
         return;
     }

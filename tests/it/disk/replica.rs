@@ -11,8 +11,8 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-async fn start(folder: &Path, anchor: &MemoryAnchor) -> Replica {
-    let node = builder(folder).listen(&*free_address()).group_name("shop").plaintext();
+async fn start(dir: &Path, anchor: &MemoryAnchor) -> Replica {
+    let node = builder(dir).listen(&*free_address()).group_name("shop").plaintext();
     node.autopilot(Autopilot::anchor(anchor.clone())).await.unwrap()
 }
 
@@ -38,9 +38,9 @@ async fn a_replica_with_a_full_disk_works_as_a_client_until_there_is_space() {
         "disk::replica::a_replica_with_a_full_disk_works_as_a_client_until_there_is_space";
     let Some(disk) = enter(NAME, "64m") else { return };
     let anchor = new_anchor().await;
-    let folder = tempfile::tempdir().unwrap();
-    let leader = start(folder.path(), &anchor).await;
-    let full = start(&disk.folder("data"), &anchor).await;
+    let dir = tempfile::tempdir().unwrap();
+    let leader = start(dir.path(), &anchor).await;
+    let full = start(&disk.dir("data"), &anchor).await;
     let limit = full.client().config("limit", 1).await.unwrap();
     disk.fill_but(0);
     until("the leader reports the replica", async || {
@@ -57,7 +57,7 @@ async fn a_replica_with_a_full_disk_works_as_a_client_until_there_is_space() {
 }
 
 #[tokio::test]
-async fn a_voter_whose_folder_is_deleted_returns_as_a_new_member() {
+async fn a_voter_whose_directory_is_deleted_returns_as_a_new_member() {
     let anchor = new_anchor().await;
     let root = tempfile::tempdir().unwrap();
     let mut replicas = Vec::new();

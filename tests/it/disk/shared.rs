@@ -1,4 +1,4 @@
-//! Data folders with files that do not belong to quorate, such as the root of a new volume or a folder in a repository.
+//! Data directories with files that do not belong to quorate, such as the root of a new volume or a directory in a repository.
 
 use crate::bad_input::{builder, refused};
 use crate::kit::addresses;
@@ -8,13 +8,14 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-/// Names in folders that count as empty: from ext4, Git, macOS, file servers, Windows, Kubernetes, and the user.
-const FOLDERS: [&str; 4] = ["lost+found", ".snapshot", "System Volume Information", "..2026_01_01"];
+/// Names in directories that count as empty: from ext4, Git, macOS, file servers, Windows, Kubernetes, and the user.
+const DIRECTORIES: [&str; 4] =
+    ["lost+found", ".snapshot", "System Volume Information", "..2026_01_01"];
 const FILES: [&str; 5] = [".gitkeep", ".DS_Store", "notes.txt", "state-1", "draft"];
 
 fn volume(parent: &Path, name: &str) -> PathBuf {
     let volume = parent.join(name);
-    FOLDERS.iter().for_each(|name| fs::create_dir_all(volume.join(name)).unwrap());
+    DIRECTORIES.iter().for_each(|name| fs::create_dir_all(volume.join(name)).unwrap());
     FILES.iter().for_each(|name| fs::write(volume.join(name), "mine").unwrap());
     symlink("..2026_01_01", volume.join("..data")).unwrap();
     volume
@@ -22,7 +23,7 @@ fn volume(parent: &Path, name: &str) -> PathBuf {
 
 #[track_caller]
 fn check_untouched(volume: &Path) {
-    assert!(FOLDERS.iter().all(|name| volume.join(name).is_dir()));
+    assert!(DIRECTORIES.iter().all(|name| volume.join(name).is_dir()));
     for name in FILES {
         assert_eq!(fs::read(volume.join(name)).unwrap(), b"mine", "{name}");
     }
@@ -30,10 +31,10 @@ fn check_untouched(volume: &Path) {
 }
 
 #[tokio::test]
-async fn foreign_files_in_a_data_folder_are_ignored_and_kept() {
-    let folder = tempfile::tempdir().unwrap();
-    let volume = |name| volume(folder.path(), name);
-    let path = folder.path().join("backup");
+async fn foreign_files_in_a_data_directory_are_ignored_and_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = |name| volume(dir.path(), name);
+    let path = dir.path().join("backup");
 
     let alone = volume("solo");
     let node = builder(&alone).solo().await.unwrap();
@@ -59,9 +60,9 @@ async fn foreign_files_in_a_data_folder_are_ignored_and_kept() {
 
 /// Each part counts alone: if the state is lost, the log still has the vote of the member.
 #[tokio::test]
-async fn a_restore_is_refused_while_the_folder_has_any_data_of_a_member() {
-    let folder = tempfile::tempdir().unwrap();
-    let (data, path) = (folder.path().join("data"), folder.path().join("backup"));
+async fn a_restore_is_refused_while_the_directory_has_any_data_of_a_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, path) = (dir.path().join("data"), dir.path().join("backup"));
     let node = builder(&data).solo().await.unwrap();
     node.backup(&mut tokio::fs::File::create(&path).await.unwrap()).await.unwrap();
     node.shutdown().await.unwrap();

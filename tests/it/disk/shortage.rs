@@ -192,8 +192,8 @@ async fn without_descriptors_writes_go_on_until_the_log_file_is_full_and_then_wa
     ) {
         return;
     }
-    let (warnings, folder) = (Warnings::record(), tempfile::tempdir().unwrap());
-    let start = || builder(folder.path()).snapshot_every(20).solo();
+    let (warnings, dir) = (Warnings::record(), tempfile::tempdir().unwrap());
+    let start = || builder(dir.path()).snapshot_every(20).solo();
     let node = start().await.unwrap();
     let client = node.client();
     write_much(&client).await;
@@ -228,15 +228,15 @@ async fn the_installation_of_a_snapshot_waits_for_descriptors() {
     if !is_alone("disk::shortage::the_installation_of_a_snapshot_waits_for_descriptors") {
         return;
     }
-    let (warnings, folder, at) = (Warnings::record(), tempfile::tempdir().unwrap(), addresses(2));
-    let first = builder(&folder.path().join("a")).snapshot_every(20).snapshot_rate(1 << 20);
+    let (warnings, dir, at) = (Warnings::record(), tempfile::tempdir().unwrap(), addresses(2));
+    let first = builder(&dir.path().join("a")).snapshot_every(20).snapshot_rate(1 << 20);
     let first = first.listen(&at[0]).form([&at[0]]).await.unwrap();
     // The snapshot of this state takes three seconds.
     for key in 0..80 {
         first.client().put(format!("k{key}"), vec![7; 40_000]).timeout(PATIENCE).await.unwrap();
     }
-    let second = builder(&folder.path().join("b")).listen(&at[1]).join([&at[0]]).await.unwrap();
-    let draft = folder.path().join("b/state-000002/data.mdb");
+    let second = builder(&dir.path().join("b")).listen(&at[1]).join([&at[0]]).await.unwrap();
+    let draft = dir.path().join("b/state-000002/data.mdb");
     let has_rows = || fs::metadata(&draft).is_ok_and(|file| file.len() > 100_000);
     wait_for("the snapshot arrives", || has_rows().then_some(()));
     limit_open_files(0);
@@ -261,8 +261,8 @@ async fn without_new_threads_a_member_goes_on_and_a_start_or_a_lookup_fails_with
         return;
     }
     crate::kit::os::give_up_root();
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(&folder.path().join("a")).listen("127.0.0.1:0").solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(&dir.path().join("a")).listen("127.0.0.1:0").solo().await.unwrap();
     let address = node.local_address().unwrap();
     forbid_new_threads();
 
@@ -276,7 +276,7 @@ async fn without_new_threads_a_member_goes_on_and_a_start_or_a_lookup_fails_with
 
     let error = connect_briefly(&format!("localhost:{}", address.port())).await.unwrap_err();
     assert!(error.to_string().contains("no thread can be started"), "{error}");
-    let error = builder(&folder.path().join("b")).solo().await.unwrap_err();
+    let error = builder(&dir.path().join("b")).solo().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Storage, "{error}");
     assert!(error.to_string().contains("cannot start the node's threads"), "{error}");
     node.shutdown().await.unwrap();

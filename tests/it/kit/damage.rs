@@ -4,22 +4,22 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The files of the log and of the state in a data folder.
-pub(crate) fn files(folder: &Path) -> [PathBuf; 2] {
-    [log_file(folder), state_file(folder)]
+/// The files of the log and of the state in a data directory.
+pub(crate) fn files(dir: &Path) -> [PathBuf; 2] {
+    [log_file(dir), state_file(dir)]
 }
 
 /// The file with the first writes of a new group. It begins with the entry that raises the level.
-pub(crate) fn log_file(folder: &Path) -> PathBuf {
-    folder.join("raft/log-00000002")
+pub(crate) fn log_file(dir: &Path) -> PathBuf {
+    dir.join("raft/log-00000002")
 }
 
 /// The file of the current state.
-pub(crate) fn state_file(folder: &Path) -> PathBuf {
-    let current = fs::read_to_string(folder.join("CURRENT")).unwrap();
+pub(crate) fn state_file(dir: &Path) -> PathBuf {
+    let current = fs::read_to_string(dir.join("CURRENT")).unwrap();
     // The name is followed by a checksum.
     let name = current.split(' ').next().unwrap();
-    folder.join(name).join("data.mdb")
+    dir.join(name).join("data.mdb")
 }
 
 /// Flips a bit `skip` bytes after the start of each occurrence of `known`. Returns the number of occurrences.
@@ -55,7 +55,7 @@ pub(crate) fn flip_bit(file: &Path, at: usize, bit: usize) {
     file.write_all_at(&[byte[0] ^ 1 << bit], at as u64).unwrap();
 }
 
-/// Copies a folder and its contents.
+/// Copies a directory and its contents.
 pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {

@@ -8,9 +8,9 @@ use quorate_test_kit::{eventually, until};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Nodes on loopback addresses, with their data folders.
+/// Nodes on loopback addresses, with their data directories.
 pub(crate) struct Nodes {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     pub(crate) addresses: Vec<String>,
     pub(crate) nodes: Vec<Option<Node>>,
     snapshot_every: u64,
@@ -46,9 +46,9 @@ impl Nodes {
     }
 
     fn at(addresses: Vec<String>, heartbeat: Duration) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let nodes = addresses.iter().map(|_| None).collect();
-        Self { folder, addresses, nodes, snapshot_every: 20_000, heartbeat }
+        Self { dir, addresses, nodes, snapshot_every: 20_000, heartbeat }
     }
 
     async fn started(mut self) -> Self {
@@ -79,7 +79,7 @@ impl Nodes {
     }
 
     pub(crate) fn data(&self, node: usize) -> PathBuf {
-        self.folder.path().join(format!("node-{node}"))
+        self.dir.path().join(format!("node-{node}"))
     }
 
     pub(crate) fn builder(&self, node: usize) -> NodeBuilder {
@@ -119,7 +119,7 @@ impl Nodes {
         self.nodes[node].take().unwrap().shutdown().await.unwrap();
     }
 
-    /// Restarts a node as soon as its folder and port are free.
+    /// Restarts a node as soon as its directory and port are free.
     pub(crate) async fn restart(&mut self, node: usize) {
         self.nodes[node] =
             Some(eventually("the restart", async || self.try_start(node).await).await);
@@ -137,7 +137,7 @@ impl Nodes {
         first
     }
 
-    /// Deletes the data folder of a member that is down.
+    /// Deletes the data directory of a member that is down.
     pub(crate) fn wipe(&self, member: usize) {
         std::fs::remove_dir_all(self.data(member)).unwrap();
     }

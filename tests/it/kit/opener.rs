@@ -1,4 +1,4 @@
-//! Opens a data folder in a process of its own, so that a crash does not end the other tests.
+//! Opens a data directory in a process of its own, so that a crash does not end the other tests.
 //!
 //! ```text
 //! test ── spawns ──▶ this binary, which only runs [`opener_process`]: open, read everything, write, shut down
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// A user without rights.
 const UNPRIVILEGED_USER: u32 = 65534;
 
-/// The result of opening a folder in a process of its own.
+/// The result of opening a directory in a process of its own.
 #[derive(Debug)]
 pub(crate) struct Opened {
     /// The lines of its output, without the leading `@`.
@@ -34,27 +34,27 @@ impl Opened {
     }
 }
 
-/// Opens `folder` as a group of one in a process of its own, which reads all keys under `k/` and compares their values
+/// Opens `dir` as a group of one in a process of its own, which reads all keys under `k/` and compares their values
 /// with [`value_of`].
-pub(crate) fn open_elsewhere(folder: &Path) -> Opened {
-    open_as(folder, None)
+pub(crate) fn open_elsewhere(dir: &Path) -> Opened {
+    open_as(dir, None)
 }
 
 /// The same, as a user who may not write anywhere. Only root can switch to that user; other users keep their own
 /// rights.
-pub(crate) fn open_without_rights(folder: &Path) -> Opened {
+pub(crate) fn open_without_rights(dir: &Path) -> Opened {
     let is_root = tempfile::tempfile().unwrap().metadata().unwrap().uid() == 0;
-    open_as(folder, is_root.then_some(UNPRIVILEGED_USER))
+    open_as(dir, is_root.then_some(UNPRIVILEGED_USER))
 }
 
-fn open_as(folder: &Path, user: Option<u32>) -> Opened {
+fn open_as(dir: &Path, user: Option<u32>) -> Opened {
     // Linux's path works for any user, even if the directory of the binary is not accessible to that user.
     let is_linux = cfg!(target_os = "linux");
     let program = if is_linux { "/proc/self/exe".into() } else { std::env::current_exe().unwrap() };
     let mut command = Command::new(program);
     command
         .args(["--exact", "kit::opener::opener_process", "--nocapture", "--quiet"])
-        .env("QUORATE_TEST_OPEN", folder)
+        .env("QUORATE_TEST_OPEN", dir)
         .env("RUST_BACKTRACE", "0")
         .stdin(Stdio::null());
     if let Some(user) = user {
@@ -85,7 +85,7 @@ pub(crate) fn value_of(key: &[u8]) -> Vec<u8> {
     value
 }
 
-/// The keys of a test folder.
+/// The keys of a test directory.
 pub(crate) fn keys() -> impl Iterator<Item = String> {
     (0..40).map(|number| format!("k/{number:02}"))
 }
@@ -93,10 +93,10 @@ pub(crate) fn keys() -> impl Iterator<Item = String> {
 /// Not a test: this runs in the separate process. It does nothing unless its environment variable is set.
 #[test]
 fn opener_process() {
-    let Ok(folder) = std::env::var("QUORATE_TEST_OPEN") else { return };
+    let Ok(dir) = std::env::var("QUORATE_TEST_OPEN") else { return };
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(open_and_read(PathBuf::from(folder)));
+    runtime.block_on(open_and_read(PathBuf::from(dir)));
 }
 
 fn say(line: &str) {
@@ -108,8 +108,8 @@ fn say_error(what: &str, error: &Error) {
     say(&format!("{what} {:?} {error}", error.kind()));
 }
 
-async fn open_and_read(folder: PathBuf) {
-    let builder = Node::builder(folder).heartbeat(HEARTBEAT);
+async fn open_and_read(dir: PathBuf) {
+    let builder = Node::builder(dir).heartbeat(HEARTBEAT);
     let started = tokio::time::timeout(Duration::from_secs(5), builder.solo()).await;
     let node = match started {
         Ok(Ok(node)) => node,

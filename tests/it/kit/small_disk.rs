@@ -39,8 +39,8 @@ pub(crate) fn enter(test: &str, size: &str) -> Option<Disk> {
 pub(crate) struct Disk(PathBuf);
 
 impl Disk {
-    /// The path of a folder on the disk. It is not created.
-    pub(crate) fn folder(&self, name: &str) -> PathBuf {
+    /// The path of a directory on the disk. It is not created.
+    pub(crate) fn dir(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
 

@@ -58,8 +58,8 @@ where
 
 #[tokio::test]
 async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_release() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     let client = node.client();
     for file in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH] {
         let is_final = file != FIRST;
@@ -86,8 +86,8 @@ async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_r
 
 #[tokio::test]
 async fn a_truncated_status_fails_to_decode_and_any_version_string_round_trips() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     let client = node.client();
     let (first, second) = (sample(FIRST, "Status").bincode, sample(SECOND, "Status").bincode);
     for length in [first.len() - 1, first.len() + 1, first.len() + 7, second.len() - 1] {

@@ -61,8 +61,8 @@ async fn a_member_without_a_leader_keeps_the_level_at_which_it_stopped() {
 
 /// Starts only the member at `position` of the group `name`, and returns its format level.
 async fn level_without_leader(version: &str, name: &str, position: usize) -> u16 {
-    let folder = unpack(version);
-    let member = member_of(&folder.path().join(name), position);
+    let dir = unpack(version);
+    let member = member_of(&dir.path().join(name), position);
     let node = timeout(PATIENCE, member.form(ADDRESSES)).await.unwrap().unwrap();
     let level = node.status().format_level;
     node.shutdown().await.unwrap();
@@ -70,13 +70,13 @@ async fn level_without_leader(version: &str, name: &str, position: usize) -> u16
 }
 
 async fn check_group(version: &str, name: &str) {
-    let folder = unpack(version);
-    let group = folder.path().join(name);
+    let dir = unpack(version);
+    let group = dir.path().join(name);
     let expected = noted(&group.with_extension("json"));
     // The first state of a group that begins at the clock is not in its log.
     let (first_write, ..) = expected.events[0];
     let begins_at_clock = first_write > 2;
-    // The second start also opens what this version has made of the folders.
+    // The second start also opens what this version has made of the directories.
     for (source, snapshot_every) in [(Source::Log, 20_000), (Source::Snapshot, 10)] {
         println!("{version}/{name}, with a joiner from the {source:?}");
         let member = |position| member_of(&group, position).snapshot_every(snapshot_every);
@@ -103,9 +103,9 @@ async fn check_group(version: &str, name: &str) {
     }
 }
 
-/// Starts a new member in `folder`, which joins the member at `seed`.
-pub(super) async fn join(folder: &Path, seed: &str) -> Node {
-    let builder = Node::builder(folder).listen(free_address()).keep_all_history();
+/// Starts a new member in `dir`, which joins the member at `seed`.
+pub(super) async fn join(dir: &Path, seed: &str) -> Node {
+    let builder = Node::builder(dir).listen(free_address()).keep_all_history();
     let node = timeout(PATIENCE, builder.join([seed])).await.unwrap().unwrap();
     timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
     node

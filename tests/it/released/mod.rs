@@ -11,7 +11,7 @@
 //! | `anchor-crashed` | 0.1.3 | an anchor that lacks the last write, and the killed replica |
 //! | `anchor-with-notes` | 0.1.4 | a closed anchor with a permit of 36 s, whose record has notes |
 //! | `recovered.backup` | 0.1.4 | format 2, from a leader whose last write no follower had |
-//! | `log-dir/*` | 0.1.5 | a killed group of one, with its log in a folder of its own |
+//! | `log-dir/*` | 0.1.5 | a killed group of one, with its log in a directory of its own |
 //! | `held/*` | only 0.1.5 | a group of three at level 1. The third member lacks the last lease |
 //! | `raised/*` | 0.1.5 | the same, but only the third member stopped before the level rose |
 //! | `anchor-created` | 0.1.5 | an anchor as `quorate config set --create` leaves it |
@@ -66,7 +66,7 @@ const WITH_REPLICAS: [&str; 5] = ["1a65871d", "159d9de4", "9b011ff7", "ed280927"
 const WITH_ANCHORS: [&str; 4] = ["159d9de4", "9b011ff7", "ed280927", "7a7f9811"];
 /// The archives that also have a backup of format 2, and a record with notes.
 const SINCE_LEVEL_5: [&str; 3] = ["9b011ff7", "ed280927", "7a7f9811"];
-/// The archives that also have a log folder, and an anchor that a tool has created.
+/// The archives that also have a log directory, and an anchor that a tool has created.
 const WITH_LOG_DIR: [&str; 2] = ["ed280927", "7a7f9811"];
 /// The archives that also have anchors with changes and encryption, and the group `typed`.
 const SINCE_LEVEL_6: [&str; 1] = ["7a7f9811"];
@@ -75,11 +75,11 @@ const LEASE_GAIN_MAX: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_solo_member_of_an_earlier_release_restarts_with_all_its_data() {
-    for folder in VERSIONS.map(unpack) {
-        let expected = noted(&folder.path().join("solo.json"));
+    for dir in VERSIONS.map(unpack) {
+        let expected = noted(&dir.path().join("solo.json"));
         // The first start may convert the data.
         for _ in 0..2 {
-            let node = start_solo(folder.path()).await.unwrap();
+            let node = start_solo(dir.path()).await.unwrap();
             check(&node.client(), &expected).await;
             node.client().put(AFTER, "the upgrade").await.unwrap();
             node.shutdown().await.unwrap();
@@ -88,11 +88,11 @@ async fn a_solo_member_of_an_earlier_release_restarts_with_all_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_member_with_a_log_folder_restarts_with_all_its_data() {
-    for folder in WITH_LOG_DIR.map(unpack) {
-        let expected = noted(&folder.path().join("log-dir.json"));
+async fn a_killed_member_with_a_log_directory_restarts_with_all_its_data() {
+    for dir in WITH_LOG_DIR.map(unpack) {
+        let expected = noted(&dir.path().join("log-dir.json"));
         for _ in 0..2 {
-            let node = start_with_log_dir(folder.path()).await.unwrap();
+            let node = start_with_log_dir(dir.path()).await.unwrap();
             check(&node.client(), &expected).await;
             node.client().put(AFTER, "the upgrade").await.unwrap();
             node.shutdown().await.unwrap();
@@ -103,20 +103,20 @@ async fn a_killed_member_with_a_log_folder_restarts_with_all_its_data() {
 /// A backup has no history, but the keys keep their revisions.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_an_earlier_release_is_restored_with_every_key_and_lease() {
-    for folder in VERSIONS.map(unpack) {
-        let mut expected = noted(&folder.path().join("three.json"));
+    for dir in VERSIONS.map(unpack) {
+        let mut expected = noted(&dir.path().join("three.json"));
         // This key was written after the backup.
         let (revision, late, ..) = expected.events.pop().unwrap();
         expected.keys.remove(&late).unwrap();
 
-        let (path, data) = (folder.path().join("three.backup"), folder.path().join("restored"));
+        let (path, data) = (dir.path().join("three.backup"), dir.path().join("restored"));
         let info = Backup::inspect(&path).await.unwrap();
         assert_eq!((info.revision.get(), info.keys), (revision - 1, expected.keys.len() as u64));
         let restored = Backup::restore(&path, &data).await.unwrap();
         assert_eq!(restored.backup, info);
         let address = free_address();
         let founder = Node::builder(&data).listen(&address).form([&address]).await.unwrap();
-        let nodes = [join(&folder.path().join("joiner"), &address).await, founder];
+        let nodes = [join(&dir.path().join("joiner"), &address).await, founder];
         assert_equal_states(nodes.iter().map(Node::client)).await;
         for node in nodes {
             let (revision, keys) = read_keys(&node.client()).await.unwrap();
@@ -131,12 +131,12 @@ async fn a_backup_of_an_earlier_release_is_restored_with_every_key_and_lease() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_of_an_earlier_release_restart_with_their_users_leases_and_recipes() {
     let _ports = reserve_ports().await;
-    for folder in WITH_REPLICAS.map(unpack) {
-        let notes = replica_notes(folder.path());
+    for dir in WITH_REPLICAS.map(unpack) {
+        let notes = replica_notes(dir.path());
         let began = Instant::now();
         // The first start may convert the data.
         for is_last in [false, true] {
-            let replicas = timeout(PATIENCE, start_replicas(folder.path())).await.unwrap().unwrap();
+            let replicas = timeout(PATIENCE, start_replicas(dir.path())).await.unwrap().unwrap();
             assert_same(replicas.iter().map(Replica::member_id), notes.members.clone());
             let client = replicas[0].client();
             check_long_lease(&client, &notes, began).await;
@@ -160,10 +160,10 @@ async fn replicas_of_an_earlier_release_restart_with_their_users_leases_and_reci
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_replica_joins_those_of_an_earlier_release_and_gets_their_state() {
     let _ports = reserve_ports().await;
-    for folder in WITH_REPLICAS.map(unpack) {
-        let notes = replica_notes(folder.path());
-        fs::remove_dir_all(folder.path().join("replicas/3")).unwrap();
-        let replicas = timeout(PATIENCE, start_replicas(folder.path())).await.unwrap().unwrap();
+    for dir in WITH_REPLICAS.map(unpack) {
+        let notes = replica_notes(dir.path());
+        fs::remove_dir_all(dir.path().join("replicas/3")).unwrap();
+        let replicas = timeout(PATIENCE, start_replicas(dir.path())).await.unwrap().unwrap();
         assert_equal_states(replicas.iter().map(Replica::client)).await;
         check_keys_and_users(&replicas[2].client(), ADDRESSES[2], &notes).await;
         for replica in replicas {
@@ -174,10 +174,10 @@ async fn an_empty_replica_joins_those_of_an_earlier_release_and_gets_their_state
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_an_earlier_release_is_restored_with_users_and_recipes_but_no_tokens() {
-    for folder in WITH_REPLICAS.map(unpack) {
-        let notes = replica_notes(folder.path());
-        let data = folder.path().join("restored");
-        Backup::restore(folder.path().join("replicas.backup"), &data).await.unwrap();
+    for dir in WITH_REPLICAS.map(unpack) {
+        let notes = replica_notes(dir.path());
+        let data = dir.path().join("restored");
+        Backup::restore(dir.path().join("replicas.backup"), &data).await.unwrap();
         let node = Node::builder(&data).listen("127.0.0.1:0").solo().await.unwrap();
         let address = node.local_address().unwrap().to_string();
         check_keys_and_users(&node.client(), &address, &notes).await;
@@ -191,24 +191,24 @@ async fn a_backup_of_an_earlier_release_is_restored_with_users_and_recipes_but_n
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_anchor_of_an_earlier_release_opens_with_all_data_and_higher_tokens() {
     let _ports = reserve_ports().await;
-    for folder in WITH_ANCHORS.map(unpack) {
-        check_anchor(&folder.path().join(CLOSED), UnsavedWrite::Kept).await;
+    for dir in WITH_ANCHORS.map(unpack) {
+        check_anchor(&dir.path().join(CLOSED), UnsavedWrite::Kept).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_anchored_replica_of_an_earlier_release_restarts_with_its_unsaved_write() {
     let _ports = reserve_ports().await;
-    for folder in WITH_ANCHORS.map(unpack) {
-        check_anchor(&folder.path().join(CRASHED), UnsavedWrite::Kept).await;
+    for dir in WITH_ANCHORS.map(unpack) {
+        check_anchor(&dir.path().join(CRASHED), UnsavedWrite::Kept).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_anchor_of_an_earlier_release_keeps_the_saved_writes_of_a_lost_replica() {
     let _ports = reserve_ports().await;
-    for folder in WITH_ANCHORS.map(unpack) {
-        let store = folder.path().join(CRASHED);
+    for dir in WITH_ANCHORS.map(unpack) {
+        let store = dir.path().join(CRASHED);
         fs::remove_dir_all(store.join("replica")).unwrap();
         check_anchor(&store, UnsavedWrite::Lost).await;
     }
@@ -217,9 +217,9 @@ async fn an_anchor_of_an_earlier_release_keeps_the_saved_writes_of_a_lost_replic
 #[tokio::test(flavor = "multi_thread")]
 async fn the_plain_or_encrypted_changes_of_an_earlier_release_give_all_saved_writes() {
     let _ports = reserve_ports().await;
-    for folder in SINCE_LEVEL_6.map(unpack) {
+    for dir in SINCE_LEVEL_6.map(unpack) {
         for (name, format) in [(WITH_CHANGES, 1), (SEALED, 2)] {
-            let store = folder.path().join(name);
+            let store = dir.path().join(name);
             let read = |object: &str| fs::read(store.join(object)).unwrap();
             assert_eq!(read("Backup")[..5], [b'Q', b'A', b'N', b'C', format], "{name}");
             assert_eq!(read("changes/1")[..5], [b'Q', b'C', b'H', b'G', format], "{name}");
@@ -233,16 +233,16 @@ async fn the_plain_or_encrypted_changes_of_an_earlier_release_give_all_saved_wri
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_replica_of_an_earlier_release_restarts_on_its_encrypted_anchor() {
     let _ports = reserve_ports().await;
-    for folder in SINCE_LEVEL_6.map(unpack) {
-        check_anchor(&folder.path().join(SEALED), UnsavedWrite::Kept).await;
+    for dir in SINCE_LEVEL_6.map(unpack) {
+        check_anchor(&dir.path().join(SEALED), UnsavedWrite::Kept).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_with_the_notes_of_an_earlier_release_opens_with_all_data() {
     let _ports = reserve_ports().await;
-    for folder in SINCE_LEVEL_5.map(unpack) {
-        let store = folder.path().join(WITH_NOTES);
+    for dir in SINCE_LEVEL_5.map(unpack) {
+        let store = dir.path().join(WITH_NOTES);
         assert!(fs::read_to_string(store.join("Record")).unwrap().contains(r#""notes":"#));
         check_anchor(&store, UnsavedWrite::Kept).await;
     }
@@ -251,8 +251,8 @@ async fn a_record_with_the_notes_of_an_earlier_release_opens_with_all_data() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_anchor_that_a_tool_of_an_earlier_release_has_created_opens_with_its_value() {
     let _ports = reserve_ports().await;
-    for folder in WITH_LOG_DIR.map(unpack) {
-        let store = folder.path().join(CREATED);
+    for dir in WITH_LOG_DIR.map(unpack) {
+        let store = dir.path().join(CREATED);
         let noted = fs::read(store.join("notes.json")).unwrap();
         let written: Revision = serde_json::from_slice(&noted).unwrap();
         let (key, value) = FIRST_VALUE;
@@ -271,13 +271,13 @@ async fn an_anchor_that_a_tool_of_an_earlier_release_has_created_opens_with_its_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_format_2_is_restored_with_a_new_revision_for_its_uncommitted_write() {
-    for folder in SINCE_LEVEL_5.map(unpack) {
-        let backup = folder.path().join("recovered.backup");
+    for dir in SINCE_LEVEL_5.map(unpack) {
+        let backup = dir.path().join("recovered.backup");
         assert!(fs::read(&backup).unwrap().starts_with(b"QBKP\x02"));
-        let noted = fs::read(folder.path().join("recovered.json")).unwrap();
+        let noted = fs::read(dir.path().join("recovered.json")).unwrap();
         let committed: Revision = serde_json::from_slice(&noted).unwrap();
 
-        let data = folder.path().join("restored");
+        let data = dir.path().join("restored");
         Backup::restore(&backup, &data).await.unwrap();
         let node = Node::builder(&data).solo().await.unwrap();
         let client = node.client();
@@ -326,15 +326,15 @@ async fn check_anchor(store: &Path, unsaved: UnsavedWrite) {
 
 /// Checks that a new replica on the anchor in `store` gets the state of `first`.
 async fn check_second_replica(store: &Path, first: &Replica) {
-    let folder = tempfile::tempdir().unwrap();
-    let builder = Node::builder(folder.path()).listen(ADDRESSES[1]);
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Node::builder(dir.path()).listen(ADDRESSES[1]);
     let second = timeout(PATIENCE, start_on_anchor(store, PERMIT, builder)).await.unwrap().unwrap();
     assert_equal_states([first.client(), second.client()]).await;
     second.shutdown().await.unwrap();
 }
 
-fn replica_notes(folder: &Path) -> ReplicaNotes {
-    serde_json::from_slice(&fs::read(folder.join("replicas.json")).unwrap()).unwrap()
+fn replica_notes(dir: &Path) -> ReplicaNotes {
+    serde_json::from_slice(&fs::read(dir.join("replicas.json")).unwrap()).unwrap()
 }
 
 /// Checks that the lease continues its time in a group that has run at most since `began`.
@@ -389,23 +389,23 @@ async fn continue_recipes(client: &Client, notes: &ReplicaNotes) {
     assert_same(job.runs.iter().map(|run| &run.outcome), &outcomes);
 }
 
-/// Unpacks the archive of a version into a new folder.
+/// Unpacks the archive of a version into a new directory.
 fn unpack(version: &str) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let archive = format!("{}/tests/released/{version}.tar.br", env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
     let archive = fs::File::open(archive).unwrap();
     brotli_decompressor::Decompressor::new(archive, 4096).read_to_end(&mut files).unwrap();
-    unpack_tar(&files, folder.path());
-    folder
+    unpack_tar(&files, dir.path());
+    dir
 }
 
 /// Unpacks files with short names. Each begins at a multiple of 512 bytes, after a header of that size.
-fn unpack_tar(mut archive: &[u8], folder: &Path) {
+fn unpack_tar(mut archive: &[u8], dir: &Path) {
     while let Some((header, rest)) = archive.split_at_checked(512).filter(|it| it.0[0] != 0) {
         let text =
             |from, to| str::from_utf8(&header[from..to]).unwrap().trim_end_matches(['\0', ' ']);
-        let (path, size) = (folder.join(text(0, 100)), text(124, 136));
+        let (path, size) = (dir.join(text(0, 100)), text(124, 136));
         let size = usize::from_str_radix(size, 8).unwrap();
         if path.to_string_lossy().ends_with('/') {
             fs::create_dir_all(path).unwrap();
@@ -456,7 +456,7 @@ async fn reserve_ports() -> (UdpSocket, MutexGuard<'static, ()>) {
     for address in ADDRESSES {
         if let Err(error) = TcpListener::bind(address) {
             panic!(
-                "{address}: {error}. The released data folders name this address, so the test cannot use another one. \
+                "{address}: {error}. The released data directories name this address, so the test cannot use another one. \
                  End the program that listens there"
             );
         }

@@ -132,8 +132,8 @@ fn released_json_of_ranges_options_and_ids_still_round_trips() {
 /// A program may have stored pages without field names. A further field would make them unreadable.
 #[tokio::test]
 async fn a_page_is_serialized_with_exactly_the_released_fields() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).solo().await.unwrap();
     let page = node.client().range(..).await.unwrap();
     let revision = page.revision;
     let expected = format!(r#"{{"entries":[],"more":false,"count":0,"revision":{revision}}}"#);
@@ -148,8 +148,8 @@ async fn a_map_reads_and_writes_the_released_bytes_of_a_value() {
         per_second: u32,
     }
     let limit = Limit { name: "api".to_owned(), per_second: 300 };
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).solo().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).solo().await.unwrap();
     let client = node.client();
     for (codec, bytes) in [
         (Codec::Json, &br#"{"name":"api","per_second":300}"#[..]),

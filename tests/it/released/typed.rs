@@ -17,8 +17,8 @@ struct Plan {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renamed_field_keeps_its_value_after_the_edits_of_an_earlier_release() {
-    for folder in SINCE_LEVEL_6.map(unpack) {
-        let node = Node::builder(folder.path().join("typed")).solo().await.unwrap();
+    for dir in SINCE_LEVEL_6.map(unpack) {
+        let node = Node::builder(dir.path().join("typed")).solo().await.unwrap();
         let client = node.client();
         let marked = client.get("plans/edited").await.unwrap().unwrap().value;
         assert!(marked.contains(&b'\t'), "{marked:?} has no mark");
@@ -32,8 +32,8 @@ async fn a_renamed_field_keeps_its_value_after_the_edits_of_an_earlier_release()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_an_earlier_release_has_paused_is_delivered_again() {
-    for folder in SINCE_LEVEL_6.map(unpack) {
-        let node = Node::builder(folder.path().join("typed")).solo().await.unwrap();
+    for dir in SINCE_LEVEL_6.map(unpack) {
+        let node = Node::builder(dir.path().join("typed")).solo().await.unwrap();
         let mails = node.client().queue::<String>("mail");
         let session = node.client().session(PATIENCE).await.unwrap();
         let task = timeout(PATIENCE, mails.take(&session)).await.unwrap().unwrap();

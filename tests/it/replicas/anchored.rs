@@ -38,7 +38,7 @@ impl Anchor for Store {
 
 /// A service whose processes get a new address at each start.
 struct Anchored {
-    folder: TempDir,
+    dir: TempDir,
     store: Store,
     permit: Duration,
 }
@@ -46,31 +46,31 @@ struct Anchored {
 impl Anchored {
     fn new() -> Self {
         let store = Store { objects: MemoryAnchor::default(), bytes_max: 500_000 };
-        Self { folder: tempfile::tempdir().unwrap(), store, permit: SHORT_PERMIT }
+        Self { dir: tempfile::tempdir().unwrap(), store, permit: SHORT_PERMIT }
     }
 
-    async fn open(&self, folder: usize) -> Replica {
-        let builder = Node::builder(self.folder.path().join(folder.to_string()));
+    async fn open(&self, dir: usize) -> Replica {
+        let builder = Node::builder(self.dir.path().join(dir.to_string()));
         let builder = builder.listen(free_address()).group_name("jobs").heartbeat(HEARTBEAT);
         let autopilot = Autopilot::anchor(self.store.clone()).permit(self.permit).learners(0);
         builder.open_replica(autopilot.anchor_key(quorate_test_kit::SECRET)).await.unwrap()
     }
 
-    /// Starts three voters on the folders 0 to 2.
+    /// Starts three voters on the directories 0 to 2.
     async fn start(&self) -> Vec<Replica> {
-        let replicas = join_all((0..3).map(|folder| self.open(folder))).await;
+        let replicas = join_all((0..3).map(|dir| self.open(dir))).await;
         try_join_all(replicas.iter().map(Replica::ready)).await.unwrap();
         eventually("three voters", async || {
             replicas.iter().all(|it| it.status().is_some_and(|status| status.voters.len() == 3))
         })
         .await;
-        let is_noted = |folder| self.folder.path().join(format!("{folder}/PROCESS")).exists();
-        eventually("the notes in the folders", async || (0..3).all(is_noted)).await;
+        let is_noted = |dir| self.dir.path().join(format!("{dir}/PROCESS")).exists();
+        eventually("the notes in the directories", async || (0..3).all(is_noted)).await;
         replicas
     }
 
-    /// Kills the replica on folder 0, writes `key/1` to `key/3`, and kills the other two. The store
-    /// loses these writes, so that only the folders 1 and 2 have them. Returns the id of the group.
+    /// Kills the replica on directory 0, writes `key/1` to `key/3`, and kills the other two. The store
+    /// loses these writes, so that only the directories 1 and 2 have them. Returns the id of the group.
     async fn crash_with_unsaved_writes(&self) -> u128 {
         let mut replicas = self.start().await;
         let client = replicas[1].client();
@@ -84,15 +84,15 @@ impl Anchored {
         let group = client.status().await.unwrap().group;
         self.store.objects.set_fault(Some(AnchorFault::Away));
         replicas.into_iter().for_each(Replica::crash);
-        join_all((0..3).map(|folder| self.until_ended(folder))).await;
+        join_all((0..3).map(|dir| self.until_ended(dir))).await;
         saved.into_iter().for_each(|(slot, bytes)| self.store.objects.put(slot, bytes));
         self.store.objects.set_fault(None);
         group
     }
 
     /// The tasks of a replica end a moment after its crash, and release the file `PROCESS` then.
-    async fn until_ended(&self, folder: usize) {
-        let path = self.folder.path().join(format!("{folder}/PROCESS"));
+    async fn until_ended(&self, dir: usize) {
+        let path = self.dir.path().join(format!("{dir}/PROCESS"));
         let is_unlocked = || File::open(&path).unwrap().try_lock().is_ok();
         eventually("the end of a replica", async || is_unlocked()).await;
     }
@@ -117,7 +117,7 @@ async fn until_served(replica: &Replica) -> Client {
 async fn replicas_that_return_in_turn_at_new_addresses_resume_their_group() {
     let service = Anchored::new();
     let group = service.crash_with_unsaved_writes().await;
-    let empty = join_all((3..9).map(|folder| service.open(folder))).await;
+    let empty = join_all((3..9).map(|dir| service.open(dir))).await;
     let stale = service.open(0).await;
     eventually("the note", async || service.has_noted(&stale)).await;
     let _newer = service.open(1).await;
@@ -135,7 +135,7 @@ async fn the_only_member_with_data_returns_at_a_new_address_and_wins_against_emp
     let service = Anchored::new();
     let group = service.crash_with_unsaved_writes().await;
     // These have waited longer, so each of them could claim first.
-    let empty = join_all((3..9).map(|folder| service.open(folder))).await;
+    let empty = join_all((3..9).map(|dir| service.open(dir))).await;
     sleep(SHORT_PERMIT / 6).await;
     let _newest = service.open(2).await;
     let client = until_served(&empty[0]).await;
@@ -164,9 +164,9 @@ async fn replicas_that_join_a_group_above_its_anchors_size_are_ready_only_when_i
         client.put(key, vec![7; 60_000]).await.unwrap();
     }
     replicas.into_iter().for_each(Replica::crash);
-    join_all((0..3).map(|folder| service.until_ended(folder))).await;
+    join_all((0..3).map(|dir| service.until_ended(dir))).await;
     service.store.bytes_max = 100_000;
-    let voters = join_all((0..3).map(|folder| service.open(folder))).await;
+    let voters = join_all((0..3).map(|dir| service.open(dir))).await;
     let client = until_served(&voters[0]).await;
     eventually("the leader measures the data", async || {
         client.anchor_status().await.unwrap().unwrap().usage.is_some()
@@ -194,9 +194,9 @@ async fn a_nearly_full_anchor_and_an_outage_of_its_store_hold_no_rollout() {
     let client = replicas[0].client();
     client.saved(client.put("large/1", vec![7; 100_000]).await.unwrap()).await.unwrap();
     replicas.into_iter().for_each(Replica::crash);
-    join_all((0..3).map(|folder| service.until_ended(folder))).await;
+    join_all((0..3).map(|dir| service.until_ended(dir))).await;
     service.store.bytes_max = 101_500;
-    let mut voters = join_all((0..3).map(|folder| service.open(folder))).await;
+    let mut voters = join_all((0..3).map(|dir| service.open(dir))).await;
     let client = until_served(&voters[0]).await;
     let new = service.open(3).await;
     until_served(&new).await;

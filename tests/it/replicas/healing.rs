@@ -62,12 +62,12 @@ async fn a_member_of_a_lost_group_says_why_it_cannot_refound_and_then_joins_the_
     let old = service.start(3).await;
     old[2].replica.client().put("key/old", "").await.unwrap();
     assert_eq!(count(&old[2].replica.client()).await, 1);
-    let mut folders: Vec<_> = old.into_iter().map(|pod| service.kill(pod)).collect();
+    let mut dirs: Vec<_> = old.into_iter().map(|pod| service.kill(pod)).collect();
     let _new = service.start(3).await;
 
     // A listed address that does not answer could have another voter of the old group.
     let silent = service.place().1;
-    let late = service.run(service.place_in(folders.remove(2), free_address())).await;
+    let late = service.run(service.place_in(dirs.remove(2), free_address())).await;
     until_majority_is_lost(&late).await;
     let refusal = late.replica.client().admin().refound().await.unwrap_err();
     assert!(refusal.to_string().contains("another group of this name has a leader"), "{refusal}");
@@ -97,8 +97,8 @@ async fn client_replicas_on_other_hosts_get_the_votes_of_a_crowded_host() {
 async fn a_refounding_from_one_of_two_voters_has_every_lock() {
     let service = Service::new(|it| it);
     let start = async || {
-        let (builder, address, folder) = service.place();
-        Pod { replica: builder.autopilot(service.autopilot(2)).await.unwrap(), address, folder }
+        let (builder, address, dir) = service.place();
+        Pod { replica: builder.autopilot(service.autopilot(2)).await.unwrap(), address, dir }
     };
     let (one, other) = tokio::join!(start(), start());
     let leader = one.replica.client().status().await.unwrap().leader;

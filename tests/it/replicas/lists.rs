@@ -14,9 +14,9 @@ async fn unlisted_replicas_take_the_data_over_from_the_listed_ones() {
     old[0].replica.client().put("key/1", "").await.unwrap();
     let places = [(); 3].map(|()| service.place());
     service.list.lock().unwrap().truncate(3);
-    let start = |(builder, address, folder): (NodeBuilder, String, _)| {
+    let start = |(builder, address, dir): (NodeBuilder, String, _)| {
         let builder = builder.listen(format!("0.0.0.0:{}", port(&address))).plaintext();
-        service.run((builder, address, folder))
+        service.run((builder, address, dir))
     };
     let new = join_all(places.map(start)).await;
     try_join_all(old.into_iter().map(|pod| pod.replica.shutdown())).await.unwrap();

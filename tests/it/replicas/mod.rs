@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// The folders and the list of one service.
+/// The directories and the list of one service.
 struct Service {
-    folder: TempDir,
+    dir: TempDir,
     list: Arc<Mutex<Vec<String>>>,
     adjust: fn(Autopilot) -> Autopilot,
 }
@@ -25,12 +25,12 @@ struct Service {
 struct Pod {
     replica: Replica,
     address: String,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Service {
     fn new(adjust: fn(Autopilot) -> Autopilot) -> Self {
-        Self { folder: tempfile::tempdir().unwrap(), list: Arc::default(), adjust }
+        Self { dir: tempfile::tempdir().unwrap(), list: Arc::default(), adjust }
     }
 
     fn autopilot(&self, expect: usize) -> Autopilot {
@@ -39,25 +39,25 @@ impl Service {
         (self.adjust)(Autopilot::from_fn(list, expect).leave_within(PATIENCE))
     }
 
-    /// Lists a new address, and returns a builder for it with a new folder.
+    /// Lists a new address, and returns a builder for it with a new directory.
     fn place(&self) -> (NodeBuilder, String, PathBuf) {
         let address = free_address();
-        self.place_in(self.folder.path().join(address.replace(':', "-")), address)
+        self.place_in(self.dir.path().join(address.replace(':', "-")), address)
     }
 
-    fn place_in(&self, folder: PathBuf, address: String) -> (NodeBuilder, String, PathBuf) {
+    fn place_in(&self, dir: PathBuf, address: String) -> (NodeBuilder, String, PathBuf) {
         self.list.lock().unwrap().push(address.clone());
-        let builder = Node::builder(&folder).listen(&address).group_name("jobs");
-        (builder.heartbeat(HEARTBEAT).patience(PATIENCE), address, folder)
+        let builder = Node::builder(&dir).listen(&address).group_name("jobs");
+        (builder.heartbeat(HEARTBEAT).patience(PATIENCE), address, dir)
     }
 
-    async fn run(&self, (builder, address, folder): (NodeBuilder, String, PathBuf)) -> Pod {
-        Pod { replica: builder.autopilot(self.autopilot(3)).await.unwrap(), address, folder }
+    async fn run(&self, (builder, address, dir): (NodeBuilder, String, PathBuf)) -> Pod {
+        Pod { replica: builder.autopilot(self.autopilot(3)).await.unwrap(), address, dir }
     }
 
     /// Starts a replica, and does not wait for its group.
-    async fn open(&self, (builder, address, folder): (NodeBuilder, String, PathBuf)) -> Pod {
-        Pod { replica: builder.open_replica(self.autopilot(3)).await.unwrap(), address, folder }
+    async fn open(&self, (builder, address, dir): (NodeBuilder, String, PathBuf)) -> Pod {
+        Pod { replica: builder.open_replica(self.autopilot(3)).await.unwrap(), address, dir }
     }
 
     async fn start(&self, count: usize) -> Vec<Pod> {
@@ -67,7 +67,7 @@ impl Service {
     fn kill(&self, pod: Pod) -> PathBuf {
         self.list.lock().unwrap().retain(|address| *address != pod.address);
         pod.replica.crash();
-        pod.folder
+        pod.dir
     }
 
     async fn stop(&self, pod: Pod) {
@@ -142,15 +142,15 @@ async fn a_client_replica_takes_over_with_its_session_and_watch_when_all_members
 }
 
 #[tokio::test]
-async fn replicas_restart_with_their_folders_at_new_addresses() {
+async fn replicas_restart_with_their_directories_at_new_addresses() {
     let service = Service::new(Autopilot::durable_folder);
     let pods = service.start(3).await;
     pods[0].replica.client().put("key/1", "").await.unwrap();
     let ids: Vec<_> = pods.iter().map(|pod| pod.replica.member_id()).collect();
-    let folders: Vec<_> = pods.iter().map(|pod| pod.folder.clone()).collect();
+    let dirs: Vec<_> = pods.iter().map(|pod| pod.dir.clone()).collect();
     join_all(pods.into_iter().map(|pod| service.stop(pod))).await;
     let pods =
-        join_all(folders.into_iter().map(|it| service.run(service.place_in(it, free_address()))))
+        join_all(dirs.into_iter().map(|it| service.run(service.place_in(it, free_address()))))
             .await;
     assert_eq!(pods.iter().map(|pod| pod.replica.member_id()).collect::<Vec<_>>(), ids);
     assert_eq!(count(&pods[1].replica.client()).await, 1);
@@ -177,7 +177,7 @@ async fn a_lost_majority_stops_the_group_until_it_is_refounded_and_a_late_voter_
 
     let late = service.run(service.place_in(late, free_address())).await;
     assert_eq!(count(&late.replica.client()).await, 2);
-    let names = std::fs::read_dir(&late.folder).unwrap().map(|it| it.unwrap().file_name());
+    let names = std::fs::read_dir(&late.dir).unwrap().map(|it| it.unwrap().file_name());
     assert_eq!(names.filter(|name| name.to_string_lossy().starts_with("retired-")).count(), 1);
 }
 
@@ -232,9 +232,9 @@ async fn a_client_replica_finds_the_next_leader_and_joins_while_its_lookups_fail
 }
 
 #[tokio::test]
-async fn a_replica_with_an_empty_folder_refuses_the_log_folder_of_another_one() {
+async fn a_replica_with_an_empty_directory_refuses_the_log_directory_of_another_one() {
     let service = Service::new(|it| it);
-    let log_dir = service.folder.path().join("log");
+    let log_dir = service.dir.path().join("log");
     let node = service.place().0.log_dir(&log_dir).solo().await.unwrap();
     node.shutdown().await.unwrap();
     let error = service.place().0.log_dir(&log_dir).autopilot(service.autopilot(3)).await;
@@ -301,8 +301,7 @@ async fn bad_options_and_lists_get_errors_that_name_them() {
     assert!(error.to_string().contains("the same options"), "{error}");
 
     let (service, foreign) = (Service::new(|it| it), free_address());
-    let node =
-        Node::builder(service.folder.path().join("mail")).listen(&foreign).group_name("mail");
+    let node = Node::builder(service.dir.path().join("mail")).listen(&foreign).group_name("mail");
     let _node = node.solo().await.unwrap();
     let error = refusal(service.place().0, Autopilot::dns(foreign, 1)).await;
     assert!(matches!(error.reason(), Reason::FoundersDiffer { .. }), "{error}");

@@ -19,11 +19,8 @@ fn silence(address: &str) -> impl Sized + use<> {
 }
 
 /// Checks the probe after twice the time in which it would have changed.
-async fn assert_holds(
-    service: &Service,
-    (builder, address, folder): (NodeBuilder, String, PathBuf),
-) {
-    let pod = service.open((builder.patience(HEARTBEAT * 50), address, folder)).await;
+async fn assert_holds(service: &Service, (builder, address, dir): (NodeBuilder, String, PathBuf)) {
+    let pod = service.open((builder.patience(HEARTBEAT * 50), address, dir)).await;
     let error = pod.replica.started().await.unwrap_err();
     assert!(pod.replica.rollout_waits_for().is_some(), "{error}");
     service.stop(pod).await;
@@ -37,8 +34,8 @@ async fn a_release_that_changes_the_port_is_not_ready_and_names_the_way_out() {
     // The release looks for the old processes at a port that they do not use.
     let release = Service::new(|it| it);
     let _old_at_new_port = [(); 3].map(|()| release.place());
-    let (builder, address, folder) = release.place();
-    let pod = release.open((builder.patience(HEARTBEAT * 75), address, folder)).await;
+    let (builder, address, dir) = release.place();
+    let pod = release.open((builder.patience(HEARTBEAT * 75), address, dir)).await;
     let error = pod.replica.started().await.unwrap_err().to_string();
     for answer in [error, pod.replica.rollout_waits_for().unwrap()] {
         assert!(answer.contains("set the option `accept_data_loss` for one rollout"), "{answer}");
@@ -86,12 +83,12 @@ async fn the_repair_of_a_release_that_crashes_needs_no_consent_on_volumes() {
     let mut places = Vec::new();
     for pod in crashing {
         pod.replica.crash();
-        places.push((pod.folder, pod.address));
+        places.push((pod.dir, pod.address));
     }
     // The learner comes first, as the last pod of a StatefulSet does.
     let mut pods = Vec::new();
-    for (folder, address) in places.into_iter().rev() {
-        let pod = service.open(service.place_in(folder, address)).await;
+    for (dir, address) in places.into_iter().rev() {
+        let pod = service.open(service.place_in(dir, address)).await;
         until_released(&pod).await;
         pods.push(pod);
     }
@@ -147,8 +144,8 @@ async fn after_a_lost_majority_the_survivor_stays_ready_and_a_new_replica_protec
     assert_eq!(pods[0].replica.rollout_waits_for(), None);
     assert_holds(&service, service.place()).await;
 
-    let folder = service.kill(pods.remove(0));
-    until_released(&service.open(service.place_in(folder, free_address())).await).await;
+    let dir = service.kill(pods.remove(0));
+    until_released(&service.open(service.place_in(dir, free_address())).await).await;
 }
 
 #[tokio::test]
@@ -160,9 +157,9 @@ async fn a_list_with_only_the_new_replica_holds_the_rollout() {
 #[tokio::test]
 async fn the_patience_of_a_start_begins_again_with_each_step_of_a_rollout() {
     let service = Service::new(Autopilot::accept_data_loss);
-    let [(builder, address, folder), second, _] = [(); 3].map(|()| service.place());
+    let [(builder, address, dir), second, _] = [(); 3].map(|()| service.place());
     let patience = HEARTBEAT * 60;
-    let first = service.open((builder.patience(patience), address, folder)).await;
+    let first = service.open((builder.patience(patience), address, dir)).await;
     until_released(&first).await;
     let step = async {
         tokio::time::sleep(patience / 6).await;

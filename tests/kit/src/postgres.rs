@@ -1,4 +1,4 @@
-//! A PostgreSQL server in a temporary folder.
+//! A PostgreSQL server in a temporary directory.
 
 use crate::{ChildProcess, Signal, free_port, until};
 use std::ffi::OsStr;
@@ -13,7 +13,7 @@ const UNPRIVILEGED: u32 = 65534;
 
 pub struct Postgres {
     server: Option<ChildProcess>,
-    folder: TempDir,
+    dir: TempDir,
     port: u16,
     syncs: bool,
 }
@@ -29,7 +29,7 @@ impl Postgres {
         Self::unstarted(&std::env::temp_dir(), false).initialized().await
     }
 
-    /// A server with the default durability, in a new folder below `parent`.
+    /// A server with the default durability, in a new directory below `parent`.
     pub async fn durable_in(parent: &Path) -> Self {
         Self::unstarted(parent, true).initialized().await
     }
@@ -46,7 +46,7 @@ impl Postgres {
 
     /// Starts a standby for which no commit waits.
     pub async fn add_standby(&self) -> Self {
-        let standby = Self::unstarted(self.folder().parent().unwrap(), self.syncs);
+        let standby = Self::unstarted(self.dir().parent().unwrap(), self.syncs);
         let options = ["--write-recovery-conf", "--checkpoint=fast", "--dbname", &self.url()];
         standby.filled_by("pg_basebackup", &options).await
     }
@@ -74,11 +74,11 @@ impl Postgres {
     }
 
     fn unstarted(parent: &Path, syncs: bool) -> Self {
-        let folder = tempfile::tempdir_in(parent).unwrap();
-        if folder.path().metadata().unwrap().uid() == 0 {
-            chown(&folder, Some(UNPRIVILEGED), None).unwrap();
+        let dir = tempfile::tempdir_in(parent).unwrap();
+        if dir.path().metadata().unwrap().uid() == 0 {
+            chown(&dir, Some(UNPRIVILEGED), None).unwrap();
         }
-        Self { server: None, folder, port: free_port(), syncs }
+        Self { server: None, dir, port: free_port(), syncs }
     }
 
     async fn initialized(self) -> Self {
@@ -87,16 +87,16 @@ impl Postgres {
 
     async fn filled_by(mut self, program: &str, options: &[&str]) -> Self {
         let made = self.command(program).arg("--no-sync").args(options).output();
-        let folder = self.folder().display();
-        assert!(made.as_ref().is_ok_and(|it| it.status.success()), "in {folder}: {made:?}");
+        let dir = self.dir().display();
+        assert!(made.as_ref().is_ok_and(|it| it.status.success()), "in {dir}: {made:?}");
         self.start().await;
         self
     }
 
-    /// A command that runs as the server's user, in its folder.
+    /// A command that runs as the server's user, in its directory.
     pub fn as_owner(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
-        command.uid(self.folder().metadata().unwrap().uid()).current_dir(&self.folder);
+        command.uid(self.dir().metadata().unwrap().uid()).current_dir(&self.dir);
         command
     }
 
@@ -110,7 +110,7 @@ impl Postgres {
         let mut command = self.command("postgres");
         command.args(["-h", "127.0.0.1", "-k", "", "-p", &self.port.to_string()]);
         command.args((!self.syncs).then_some("-F"));
-        self.server = Some(ChildProcess::with_log(&mut command, &self.folder.path().join("log")));
+        self.server = Some(ChildProcess::with_log(&mut command, &self.dir.path().join("log")));
         until("PostgreSQL answers", || self.psql("SELECT")).await;
     }
 
@@ -128,8 +128,8 @@ impl Postgres {
         self.port
     }
 
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     pub fn execute(&self, statement: &str) {

@@ -1,7 +1,7 @@
 //! The service that `run` puts under the faults of a real network. It uses the public API with default options.
 //!
 //! ```text
-//! member NAME FOLDER FOUNDER...   a member at NAME:7401; campaigns in the election "m"
+//! member NAME DIR FOUNDER...      a member at NAME:7401; campaigns in the election "m"
 //! client NAME ENDPOINT...         a remote client; campaigns in the election "r"
 //! dump ENDPOINT...                writes the final state and its history
 //! proxy PORT [TARGET...]          a balancer or a sidecar; begins to listen at its first order
@@ -38,7 +38,7 @@ async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
-        ["member", name, folder, ref founders @ ..] => member(name, folder, founders).await,
+        ["member", name, dir, ref founders @ ..] => member(name, dir, founders).await,
         ["client", name, ref endpoints @ ..] => client(name, endpoints).await,
         ["dump", ref endpoints @ ..] => work::dump(endpoints).await,
         #[cfg(target_os = "linux")]
@@ -76,10 +76,10 @@ fn orders() -> UnboundedReceiver<String> {
     receiver
 }
 
-async fn member(name: &str, folder: &str, founders: &[&str]) -> Result<()> {
+async fn member(name: &str, dir: &str, founders: &[&str]) -> Result<()> {
     let mut orders = orders();
     let builder =
-        Node::builder(folder).listen("0.0.0.0:7401").advertise(format!("{name}:7401")).plaintext();
+        Node::builder(dir).listen("0.0.0.0:7401").advertise(format!("{name}:7401")).plaintext();
     // The check reads the whole history, from revision 1.
     let node = builder.revisions_without_clock().form(founders.iter().copied()).await?;
     log!("started");

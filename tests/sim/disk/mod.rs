@@ -1,11 +1,11 @@
 //! A simulated disk that loses unsynced data when the power fails.
 //!
-//! The files are real, in a folder in memory. For each member there is also a [`model`] of its disk, which gets every
+//! The files are real, in a directory in memory. For each member there is also a [`model`] of its disk, which gets every
 //! change and knows what was synced. At a power loss the model computes what is left.
 //!
 //! ```text
 //! write, rename, … ──▶ the file, and the model      sync ──▶ only the model
-//! power loss ──▶ image, from the model ──▶ the folder, once the member has ended
+//! power loss ──▶ image, from the model ──▶ the directory, once the member has ended
 //! recording ──▶ each change with its time ──▶ journal, from which a power loss at any moment can be replayed
 //! ```
 //!
@@ -128,12 +128,12 @@ fn with<T>(work: impl FnOnce(&mut Disk) -> T) -> Option<T> {
 
 fn untracked<T>(work: impl FnOnce() -> io::Result<T>) -> T {
     UNTRACKED.set(true);
-    let done = work().expect("the folder of the simulation cannot be read or written");
+    let done = work().expect("the directory of the simulation cannot be read or written");
     UNTRACKED.set(false);
     done
 }
 
-/// Makes `root` the simulated disk, with a folder for each member.
+/// Makes `root` the simulated disk, with a directory for each member.
 pub fn take_over(root: &Path, dice: Dice) {
     let root = root.to_owned();
     let (open, members) = (BTreeMap::new(), BTreeMap::new());
@@ -155,35 +155,35 @@ pub fn recorded() -> Vec<Entry> {
     with(|disk| disk.journal.take().map(|(_, entries)| entries)).flatten().unwrap_or_default()
 }
 
-/// Sets the faults of the disk of the member in `folder`.
-pub fn trouble(folder: &Path, trouble: Trouble) {
-    with(|disk| disk.members.entry(folder.to_owned()).or_default().trouble = trouble);
+/// Sets the faults of the disk of the member in `dir`.
+pub fn trouble(dir: &Path, trouble: Trouble) {
+    with(|disk| disk.members.entry(dir.to_owned()).or_default().trouble = trouble);
 }
 
-/// Makes the disk of the member in `folder` fail at a later change.
-pub fn fail(folder: &Path, failing: Failing) {
-    with(|disk| disk.members.entry(folder.to_owned()).or_default().failing = Some(failing));
+/// Makes the disk of the member in `dir` fail at a later change.
+pub fn fail(dir: &Path, failing: Failing) {
+    with(|disk| disk.members.entry(dir.to_owned()).or_default().failing = Some(failing));
 }
 
 /// Ends that failure. Returns whether it has happened.
-pub fn heal(folder: &Path) -> bool {
-    let failing = with(|disk| disk.members.get_mut(folder)?.failing.take());
+pub fn heal(dir: &Path) -> bool {
+    let failing = with(|disk| disk.members.get_mut(dir)?.failing.take());
     failing.flatten().is_none_or(|failing| failing.after == 0 && !failing.is_once)
 }
 
-pub fn counts(folder: &Path) -> Counts {
-    with(|disk| disk.members.get(folder).map(|it| it.counts)).flatten().unwrap_or_default()
+pub fn counts(dir: &Path) -> Counts {
+    with(|disk| disk.members.get(dir).map(|it| it.counts)).flatten().unwrap_or_default()
 }
 
-/// Cuts the power of the member in `folder`.
-pub fn lose_power(folder: &Path) {
+/// Cuts the power of the member in `dir`.
+pub fn lose_power(dir: &Path) {
     with(|disk| {
         // Decide only now how much unsynced data this disk keeps.
         let loss = match *disk.dice.pick(&[0, 0, 50, 90, 100]) {
             0 => Loss::All,
             keep => Loss::Some(keep),
         };
-        let member = disk.members.entry(folder.to_owned()).or_default();
+        let member = disk.members.entry(dir.to_owned()).or_default();
         if member.image.is_none() {
             let lost = &mut member.counts.lost;
             member.image = Some(member.model.image(loss, &mut disk.dice, lost));
@@ -191,10 +191,10 @@ pub fn lose_power(folder: &Path) {
     });
 }
 
-/// Notes that the process of the member in `folder` was killed. Its machine still runs, so unsynced data is not lost.
-pub fn killed(folder: &Path) {
+/// Notes that the process of the member in `dir` was killed. Its machine still runs, so unsynced data is not lost.
+pub fn killed(dir: &Path) {
     with(|disk| {
-        let member = disk.members.entry(folder.to_owned()).or_default();
+        let member = disk.members.entry(dir.to_owned()).or_default();
         if member.image.is_none() {
             member.image = Some(member.model.now().clone());
             member.is_killed = true;
@@ -203,34 +203,34 @@ pub fn killed(folder: &Path) {
 }
 
 /// Deletes the disk of a member that has ended.
-pub fn wipe(folder: &Path) {
-    with(|disk| disk.members.remove(folder));
-    // The member may not have created its folder yet.
-    untracked(|| if folder.exists() { fs::remove_dir_all(folder) } else { Ok(()) });
+pub fn wipe(dir: &Path) {
+    with(|disk| disk.members.remove(dir));
+    // The member may not have created its directory yet.
+    untracked(|| if dir.exists() { fs::remove_dir_all(dir) } else { Ok(()) });
 }
 
 /// Replaces the disk of a member that does not run.
-pub fn replace(folder: &Path, image: Image) {
-    with(|disk| disk.members.entry(folder.to_owned()).or_default().image = Some(image));
-    restore(folder);
+pub fn replace(dir: &Path, image: Image) {
+    with(|disk| disk.members.entry(dir.to_owned()).or_default().image = Some(image));
+    restore(dir);
 }
 
 /// Sets the disk of a member to the state at which its process was killed. Its machine still runs.
-pub fn replace_killed(folder: &Path, model: Model) {
+pub fn replace_killed(dir: &Path, model: Model) {
     with(|disk| {
-        let member = disk.members.entry(folder.to_owned()).or_default();
+        let member = disk.members.entry(dir.to_owned()).or_default();
         member.image = Some(model.now().clone());
         member.model = model;
         member.is_killed = true;
     });
-    restore(folder);
+    restore(dir);
 }
 
-/// Writes the contents of the simulated disk to the member's folder, once no thread has it open.
-pub fn restore(folder: &Path) {
+/// Writes the contents of the simulated disk to the member's directory, once no thread has it open.
+pub fn restore(dir: &Path) {
     let image = with(|disk| {
-        disk.open.retain(|_, open| !open.path.starts_with(folder));
-        let member = disk.members.get_mut(folder)?;
+        disk.open.retain(|_, open| !open.path.starts_with(dir));
+        let member = disk.members.get_mut(dir)?;
         let image = member.image.take()?;
         if !std::mem::take(&mut member.is_killed) {
             member.model = Model::new(image.clone());
@@ -238,15 +238,15 @@ pub fn restore(folder: &Path) {
         Some(image)
     });
     if let Some(image) = image.flatten() {
-        untracked(|| image.write(folder));
+        untracked(|| image.write(dir));
     }
 }
 
 /// Whether the model of a disk matches its files.
-pub fn is_right(folder: &Path) -> bool {
-    let files = untracked(|| Image::read(folder));
+pub fn is_right(dir: &Path) -> bool {
+    let files = untracked(|| Image::read(dir));
     with(|disk| {
-        let member = disk.members.get(folder);
+        let member = disk.members.get(dir);
         member.is_none_or(|it| it.image.is_some() || it.model.now().files == files.files)
     })
     .unwrap_or(true)
@@ -275,26 +275,26 @@ impl Member {
 }
 
 impl Disk {
-    /// The folder and disk of the member that owns a path, unless the member has lost its power.
+    /// The directory and disk of the member that owns a path, unless the member has lost its power.
     fn member_of(&mut self, path: &Path) -> Option<(PathBuf, &mut Member)> {
         let inside = path.strip_prefix(&self.root).ok()?;
-        let folder = self.root.join(inside.components().next()?);
-        let member = self.members.entry(folder.clone()).or_default();
-        member.image.is_none().then_some((folder, member))
+        let dir = self.root.join(inside.components().next()?);
+        let member = self.members.entry(dir.clone()).or_default();
+        member.image.is_none().then_some((dir, member))
     }
 
-    /// Applies a change to the model of the member in `folder`.
-    fn note(&mut self, folder: PathBuf, change: Change) {
-        self.members.entry(folder.clone()).or_default().model.carry_out(&change);
+    /// Applies a change to the model of the member in `dir`.
+    fn note(&mut self, dir: PathBuf, change: Change) {
+        self.members.entry(dir.clone()).or_default().model.carry_out(&change);
         if let Some((book, entries)) = &mut self.journal {
-            entries.push(Entry { at: book.stamp(), member: folder, change });
+            entries.push(Entry { at: book.stamp(), member: dir, change });
         }
     }
 
     /// The same for the member that owns the path.
     fn note_at(&mut self, path: &Path, change: Change) {
-        if let Some((folder, _)) = self.member_of(path) {
-            self.note(folder, change);
+        if let Some((dir, _)) = self.member_of(path) {
+            self.note(dir, change);
         }
     }
 }
@@ -380,10 +380,10 @@ pub fn sync(file: c_int) -> Synced {
         let path = disk.open.get(&file)?.path.clone();
         let recorded = disk.journal.is_some().then(|| recorded_sync(&mut disk.dice));
         if path == disk.root {
-            // A sync of the root, which contains the folders of all members.
-            for folder in disk.members.keys().cloned().collect::<Vec<_>>() {
-                let begun = disk.members[&folder].model.last();
-                disk.note(folder, Change::Sync { path: path.clone(), begun });
+            // A sync of the root, which contains the directories of all members.
+            for dir in disk.members.keys().cloned().collect::<Vec<_>>() {
+                let begun = disk.members[&dir].model.last();
+                disk.note(dir, Change::Sync { path: path.clone(), begun });
             }
             return Some((path, None));
         }
@@ -412,8 +412,8 @@ pub fn sync(file: c_int) -> Synced {
         return Synced::Failed(error);
     }
     let synced = with(|disk| {
-        let (folder, _) = disk.member_of(&path)?;
-        disk.note(folder, Change::Sync { path, begun });
+        let (dir, _) = disk.member_of(&path)?;
+        disk.note(dir, Change::Sync { path, begun });
         Some(())
     });
     if synced.flatten().is_some() { Synced::Here } else { Synced::Failed(libc::EIO) }
@@ -426,9 +426,9 @@ fn is_data(path: &Path) -> bool {
 
 pub fn before_rename(from: &Path, to: &Path) -> Result<(), c_int> {
     with(|disk| {
-        let Some((folder, member)) = disk.member_of(to) else { return Ok(()) };
+        let Some((dir, member)) = disk.member_of(to) else { return Ok(()) };
         member.may_write()?;
-        disk.note(folder, Change::Rename { from: from.to_owned(), to: to.to_owned() });
+        disk.note(dir, Change::Rename { from: from.to_owned(), to: to.to_owned() });
         // Open files keep their contents under the new name.
         for open in disk.open.values_mut().filter(|open| open.path == from) {
             open.path = to.to_owned();
@@ -444,27 +444,27 @@ pub fn before_unlink(path: &Path) {
     }
 }
 
-pub fn made_folder(path: &Path) {
-    with(|disk| disk.note_at(path, Change::MakeFolder(path.to_owned())));
+pub fn made_directory(path: &Path) {
+    with(|disk| disk.note_at(path, Change::MakeDirectory(path.to_owned())));
 }
 
-/// LMDB's table of readers and the lock file of the folder have no meaning after a restart.
+/// LMDB's table of readers and the lock file of the directory have no meaning after a restart.
 fn is_lock(path: &Path) -> bool {
     path.ends_with("lock.mdb") || path.ends_with("LOCK")
 }
 
 impl Image {
-    fn read(folder: &Path) -> io::Result<Self> {
+    fn read(dir: &Path) -> io::Result<Self> {
         let mut image = Self::default();
-        if folder.is_dir() {
-            image.add(folder)?;
+        if dir.is_dir() {
+            image.add(dir)?;
         }
         Ok(image)
     }
 
-    fn add(&mut self, folder: &Path) -> io::Result<()> {
-        self.folders.insert(folder.to_owned());
-        for entry in fs::read_dir(folder)? {
+    fn add(&mut self, dir: &Path) -> io::Result<()> {
+        self.dirs.insert(dir.to_owned());
+        for entry in fs::read_dir(dir)? {
             let path = entry?.path();
             if path.is_dir() {
                 self.add(&path)?;
@@ -475,15 +475,15 @@ impl Image {
         Ok(())
     }
 
-    fn write(&self, folder: &Path) -> io::Result<()> {
-        if folder.exists() {
-            fs::remove_dir_all(folder)?;
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        if dir.exists() {
+            fs::remove_dir_all(dir)?;
         }
-        for folder in &self.folders {
-            fs::create_dir_all(folder)?;
+        for dir in &self.dirs {
+            fs::create_dir_all(dir)?;
         }
         for (path, content) in &self.files {
-            fs::create_dir_all(path.parent().unwrap_or(folder))?;
+            fs::create_dir_all(path.parent().unwrap_or(dir))?;
             fs::write(path, content)?;
         }
         Ok(())

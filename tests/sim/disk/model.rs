@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! write, rename, unlink, … ──▶ now         what reads return
-//!                          └─▶ unsynced    how to undo each change, in order; a sync drops those of its file or folder
+//!                          └─▶ unsynced    how to undo each change, in order; a sync drops those
+//!                                          of its file or directory
 //! power loss ──▶ image: now, without the unsynced changes, except for a random selection
 //! ```
 //!
@@ -21,17 +22,17 @@ use std::path::{Path, PathBuf};
 /// A write reaches the disk completely, or up to a multiple of this size.
 const SECTOR: usize = 512;
 
-/// Files and folders, by path.
+/// Files and directories, by path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
     pub files: BTreeMap<PathBuf, Vec<u8>>,
-    pub folders: BTreeSet<PathBuf>,
+    pub dirs: BTreeSet<PathBuf>,
 }
 
 /// A change of a disk.
 #[derive(Clone, Debug)]
 pub enum Change {
-    MakeFolder(PathBuf),
+    MakeDirectory(PathBuf),
     /// Creates an empty file, or truncates an existing one.
     Create(PathBuf),
     Write {
@@ -45,9 +46,9 @@ pub enum Change {
         from: PathBuf,
         to: PathBuf,
     },
-    /// Removes a file, or an empty folder.
+    /// Removes a file, or an empty directory.
     Remove(PathBuf),
-    /// Everything that was written to the file, or named in the folder, up to the change `begun` is on the disk.
+    /// Everything that was written to the file, or named in the directory, up to the change `begun` is on the disk.
     Sync {
         path: PathBuf,
         begun: u64,
@@ -104,7 +105,7 @@ struct Write {
 #[derive(Clone, Debug)]
 struct Naming {
     number: u64,
-    folder: PathBuf,
+    dir: PathBuf,
     undo: Undo,
 }
 
@@ -112,7 +113,7 @@ struct Naming {
 enum Undo {
     Forget(PathBuf),
     RestoreFile(PathBuf, Old),
-    RestoreFolder(PathBuf),
+    RestoreDirectory(PathBuf),
     /// Gives the file its old name again, and restores the file that it had replaced.
     Rename {
         from: PathBuf,
@@ -147,8 +148,8 @@ impl Model {
     pub fn carry_out(&mut self, change: &Change) {
         self.changes += 1;
         match change {
-            Change::MakeFolder(path) => {
-                self.now.folders.insert(path.clone());
+            Change::MakeDirectory(path) => {
+                self.now.dirs.insert(path.clone());
                 self.note(path, Undo::Forget(path.clone()));
             }
             Change::Create(path) => self.create(path),
@@ -161,7 +162,7 @@ impl Model {
                 if let Some(writes) = self.written.get_mut(path) {
                     writes.retain(|write| write.number > *begun || write.is_forgotten);
                 }
-                self.named.retain(|naming| naming.folder != *path || naming.number > *begun);
+                self.named.retain(|naming| naming.dir != *path || naming.number > *begun);
             }
             Change::SyncFailed { path, begun } => {
                 let writes = self.written.get_mut(path).into_iter().flatten();
@@ -172,8 +173,8 @@ impl Model {
     }
 
     fn note(&mut self, path: &Path, undo: Undo) {
-        let folder = path.parent().unwrap_or(path).to_owned();
-        self.named.push(Naming { number: self.changes, folder, undo });
+        let dir = path.parent().unwrap_or(path).to_owned();
+        self.named.push(Naming { number: self.changes, dir, undo });
     }
 
     fn create(&mut self, path: &Path) {
@@ -220,8 +221,8 @@ impl Model {
     fn remove(&mut self, path: &Path) {
         if let Some(old) = self.take(path) {
             self.note(path, Undo::RestoreFile(path.to_owned(), old));
-        } else if self.now.folders.remove(path) {
-            self.note(path, Undo::RestoreFolder(path.to_owned()));
+        } else if self.now.dirs.remove(path) {
+            self.note(path, Undo::RestoreDirectory(path.to_owned()));
         }
     }
 
@@ -292,13 +293,13 @@ impl Undo {
         match self {
             Self::Forget(path) => {
                 image.files.retain(|file, _| !file.starts_with(path));
-                image.folders.retain(|folder| !folder.starts_with(path));
+                image.dirs.retain(|dir| !dir.starts_with(path));
             }
             Self::RestoreFile(path, old) => {
                 image.files.insert(path.clone(), kept(old));
             }
-            Self::RestoreFolder(path) => {
-                image.folders.insert(path.clone());
+            Self::RestoreDirectory(path) => {
+                image.dirs.insert(path.clone());
             }
             Self::Rename { from, to, replaced } => {
                 if let Some(content) = image.files.remove(to) {
@@ -331,7 +332,7 @@ mod tests {
     /// A disk with the file `a`, whose contents and name are synced.
     fn with_a(bytes: &[u8]) -> Model {
         let files = BTreeMap::from([(path("a"), bytes.to_vec())]);
-        Model::new(Image { files, folders: BTreeSet::from([path("")]) })
+        Model::new(Image { files, dirs: BTreeSet::from([path("")]) })
     }
 
     fn after(model: &Model, loss: Loss, seed: u64) -> BTreeMap<PathBuf, Vec<u8>> {

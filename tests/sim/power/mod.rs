@@ -24,7 +24,7 @@ use crate::check::agreement::Truth;
 use crate::dice::Dice;
 use crate::disk;
 use crate::disk::model::{Loss, Lost, Model};
-use crate::group::{Group, History, NEWEST, Setup, folder};
+use crate::group::{Group, History, NEWEST, Setup, dir};
 use crate::history::Moment;
 use crate::many;
 use crate::nemesis::Nemesis;
@@ -83,8 +83,8 @@ pub fn setup(seed: u64) -> Setup {
 /// Records one group, and tests `images` power losses of it.
 pub fn one(seed: u64, images: u64) -> Report {
     let root = tempfile::Builder::new().prefix("quorate-power").tempdir_in(run::place());
-    // Keep the folder, so that the disks can be examined after a failure.
-    let root = root.expect("a folder").keep();
+    // Keep the directory, so that the disks can be examined after a failure.
+    let root = root.expect("a directory").keep();
     let mut dice = Dice::new(seed).fork("moments");
     let setup = setup(seed);
     let net = Net::new(dice.fork("net"), setup.weather);
@@ -162,7 +162,7 @@ impl Disks {
         while let Some(entry) = recording.journal.get(self.carried_out)
             && entry.at <= to
         {
-            let member = recording.folders.iter().position(|folder| *folder == entry.member);
+            let member = recording.dirs.iter().position(|dir| *dir == entry.member);
             self.models[member.expect("a member's disk")].carry_out(&entry.change);
             self.carried_out += 1;
         }
@@ -199,8 +199,8 @@ impl Image<'_> {
         });
         for (index, model) in disks.models.iter().enumerate() {
             match self.end {
-                End::Loses(_) => disk::replace(&folder(root, index), images[index].clone()),
-                End::KilledFirst => disk::replace_killed(&folder(root, index), model.clone()),
+                End::Loses(_) => disk::replace(&dir(root, index), images[index].clone()),
+                End::KilledFirst => disk::replace_killed(&dir(root, index), model.clone()),
             }
         }
         let pages = self.recording.pages.as_of(self.at);
@@ -216,7 +216,7 @@ impl Image<'_> {
         report.simulated += found.1;
         if !found.0.is_empty() {
             for (index, image) in images.into_iter().enumerate() {
-                disk::replace(&folder(root, index), image);
+                disk::replace(&dir(root, index), image);
             }
             let (Self { at, end, number, .. }, seed) = (self, setup.seed);
             report.violations.push(format!(

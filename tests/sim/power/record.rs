@@ -9,7 +9,7 @@ use crate::check::agreement::Truth;
 use crate::dice::Dice;
 use crate::disk::model::Change;
 use crate::disk::{self, Entry};
-use crate::group::{CLIENTS, Setup, folder};
+use crate::group::{CLIENTS, Setup, dir};
 use crate::history::Moment;
 use crate::net::HostId;
 use crate::work::{self, Worker};
@@ -30,7 +30,7 @@ const FIRST_CHANGES: usize = 120;
 
 /// The result of a recording.
 pub struct Recording {
-    pub folders: [PathBuf; MEMBERS],
+    pub dirs: [PathBuf; MEMBERS],
     pub journal: Vec<Entry>,
     pub pages: Pages,
     /// The history that the members have shown.
@@ -74,7 +74,7 @@ impl Recording {
         let mut kinds: BTreeMap<String, Vec<Moment>> = BTreeMap::new();
         for Entry { at, change, .. } in &self.journal {
             if let Change::Rename { to: path, .. }
-            | Change::MakeFolder(path)
+            | Change::MakeDirectory(path)
             | Change::Create(path) = change
             {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -113,11 +113,11 @@ impl Recording {
         drop(runtime);
         let journal = disk::recorded();
         let (end, pages) = (book.stamp(), book.pages().clone());
-        let folders = std::array::from_fn(|index| folder(root, index));
-        for folder in folders.iter().filter(|folder| !disk::is_right(folder)) {
-            violations.push(format!("harness: {folder:?} is not what was recorded"));
+        let dirs = std::array::from_fn(|index| dir(root, index));
+        for dir in dirs.iter().filter(|dir| !disk::is_right(dir)) {
+            violations.push(format!("harness: {dir:?} is not what was recorded"));
         }
-        Self { folders, journal, pages, truth, violations, end }
+        Self { dirs, journal, pages, truth, violations, end }
     }
 }
 
@@ -182,7 +182,7 @@ impl Live<'_> {
 async fn start(setup: &Setup, root: &Path, index: usize) -> Node {
     let addresses: Vec<String> = (0..MEMBERS).map(|it| setup.address(it)).collect();
     // The model replays the history from revision 1.
-    let builder = Node::builder(folder(root, index))
+    let builder = Node::builder(dir(root, index))
         .revisions_without_clock()
         .listen(setup.address(index))
         .heartbeat(setup.heartbeat)

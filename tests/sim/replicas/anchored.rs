@@ -43,8 +43,8 @@ const PLOTS: [(&str, Plot); 21] = [
     ("a slot in an outage of the store", Run::unsaved_slot),
     ("restores", Run::restores),
     ("a copy of the store", Run::cloned_store),
-    ("a foreign folder", Run::foreign_folder),
-    ("a reverted folder", Run::reverted_folder),
+    ("a foreign directory", Run::foreign_directory),
+    ("a reverted directory", Run::reverted_directory),
     ("an empty anchor", Run::empty_anchor),
     ("all replicas vanish", Run::vanishing),
     ("an upgrade", Run::upgrade),
@@ -160,7 +160,7 @@ impl Run {
         }
     }
 
-    /// All replicas vanish with their folders, at a random moment or within a save.
+    /// All replicas vanish with their directories, at a random moment or within a save.
     fn vanishing(&mut self) {
         for _ in 0..self.dice.within(1, 2) {
             let count = *self.dice.pick(&[1, 1, 2, 3]);

@@ -68,10 +68,10 @@ pub struct Done {
 }
 
 impl AnchoredWork {
-    pub async fn run(self, process: Process, folder: PathBuf, learners: usize) {
+    pub async fn run(self, process: Process, dir: PathBuf, learners: usize) {
         let store = StoreClient { host: process.host, store: Arc::clone(&self.store) };
         if self.is_tool {
-            return self.run_tool(store, process, folder).await;
+            return self.run_tool(store, process, dir).await;
         }
         let mut autopilot = Autopilot::anchor(store).permit(self.permit).learners(learners);
         if self.has_key && !self.is_old {
@@ -79,7 +79,7 @@ impl AnchoredWork {
         }
         // The new replicas set their level too, or they would refuse the connections of the old ones.
         let level = if self.is_old { OLDEST } else { NEWEST };
-        let mut builder = process.builder(folder).plaintext().highest_format_level(level);
+        let mut builder = process.builder(dir).plaintext().highest_format_level(level);
         if self.holds_level {
             builder = builder.hold_format_level();
         }
@@ -125,8 +125,8 @@ impl AnchoredWork {
         if self.has_key { group.key(SECRET).unwrap() } else { group }
     }
 
-    async fn run_tool(&self, store: StoreClient, process: Process, folder: PathBuf) {
-        let ended = match super::saves::change_anchor(self.stored_group(store), &process, &folder)
+    async fn run_tool(&self, store: StoreClient, process: Process, dir: PathBuf) {
+        let ended = match super::saves::change_anchor(self.stored_group(store), &process, &dir)
             .await
         {
             Ok(ack) => {

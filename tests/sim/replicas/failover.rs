@@ -49,16 +49,16 @@ impl Run {
     fn returning_group(&mut self) {
         let old = self.found_with_timeline();
         let standby = self.lagging_standby();
-        let mut folders =
-            Vec::from_iter(old.iter().map(|host| (*host, self.fleet.take_folder(*host))));
+        let mut dirs =
+            Vec::from_iter(old.iter().map(|host| (*host, self.fleet.take_directory(*host))));
         let successor = vec![self.fleet.new_host()];
-        let empty = self.fleet.new_folder();
+        let empty = self.fleet.new_directory();
         self.fleet.start(successor[0], empty);
         self.await_ready();
         self.wait(3, 10);
         self.store().promote(standby, &[]);
-        self.dice.shuffle(&mut folders);
-        folders.into_iter().for_each(|(host, folder)| self.fleet.start(host, folder));
+        self.dice.shuffle(&mut dirs);
+        dirs.into_iter().for_each(|(host, dir)| self.fleet.start(host, dir));
         if self.dice.percent(30) {
             self.wait(5, 25);
             old.iter().for_each(|host| self.fleet.shut_down(*host));
@@ -178,8 +178,8 @@ impl Run {
                 continue;
             }
             self.fleet.remove(*host, End::Kill);
-            let folder = self.fleet.new_folder();
-            self.fleet.start(*host, folder);
+            let dir = self.fleet.new_directory();
+            self.fleet.start(*host, dir);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The orchestrator of a run: starts and ends replicas, moves their time forward, and observes them.
 //!
-//! Invariant: a replica counts as existing from before its first start until its folder is gone.
+//! Invariant: a replica counts as existing from before its first start until its directory is gone.
 
 use super::anchored_work::AnchoredWork;
 use super::process::{Ack, HEARTBEAT, Process, Seen, Shared};
-use super::traps::{Effect, Traps, copy_folder, image_of};
+use super::traps::{Effect, Traps, copy_directory, image_of};
 use crate::book::Book;
 use crate::dice::Dice;
 use crate::group::Host;
@@ -32,12 +32,12 @@ pub enum End {
 /// A replica, running or not.
 struct Pod {
     host: Host,
-    folder: PathBuf,
+    dir: PathBuf,
     seen: Arc<Mutex<Seen>>,
     /// When its pause ends, or when it starts again.
     resumes: Option<Moment>,
     is_leaving: bool,
-    /// Whether its folder is the copy of a running member's folder.
+    /// Whether its directory is the copy of a running member's directory.
     is_copy: bool,
     /// Whether both objects of the anchor were deleted since its process began.
     was_anchor_wiped: bool,
@@ -58,7 +58,7 @@ pub struct Fleet {
     /// How many starts have failed because their `patience` was over.
     pub timed_out_starts: u32,
     /// The number of replicas that have ended for good, or were told to.
-    pub lost_folders: usize,
+    pub lost_directories: usize,
     dice: Dice,
     root: PathBuf,
     step: Duration,
@@ -113,7 +113,7 @@ impl Fleet {
             leave_within: HEARTBEAT * 40,
             may_keep_votes: false,
             timed_out_starts: 0,
-            lost_folders: 0,
+            lost_directories: 0,
             root: root.to_owned(),
             step: millis(*dice.pick(&[10, 20, 20])),
             learners: *dice.pick(&[0, 1, 4]),
@@ -137,7 +137,7 @@ impl Fleet {
         self.last_host
     }
 
-    /// Starts a replica with an empty folder. Some get the address of a former replica.
+    /// Starts a replica with an empty directory. Some get the address of a former replica.
     pub fn add(&mut self) -> HostId {
         let new = self.new_host();
         let former = self.shared().stale.keys().copied().find(|it| !self.pods.contains_key(it));
@@ -146,29 +146,29 @@ impl Fleet {
         host
     }
 
-    pub fn new_folder(&mut self) -> PathBuf {
+    pub fn new_directory(&mut self) -> PathBuf {
         let number = self.new_host();
         self.root.join(format!("r{number}"))
     }
 
     pub fn copy_of(&mut self, original: HostId) -> PathBuf {
-        let folder = self.new_folder();
-        copy_folder(&self.pods[&original].folder, &folder);
-        folder
+        let dir = self.new_directory();
+        copy_directory(&self.pods[&original].dir, &dir);
+        dir
     }
 
     pub fn start_copy(&mut self, original: HostId) -> HostId {
-        let folder = self.copy_of(original);
+        let dir = self.copy_of(original);
         let host = self.new_host();
-        self.start(host, folder);
+        self.start(host, dir);
         self.pod(host).is_copy = true;
         host
     }
 
-    pub fn start(&mut self, id: HostId, folder: PathBuf) {
-        self.book.say(|| format!("h{id} starts with {:?}", folder.file_name()));
+    pub fn start(&mut self, id: HostId, dir: PathBuf) {
+        self.book.say(|| format!("h{id} starts with {:?}", dir.file_name()));
         self.shared().existing.insert(id);
-        self.traps.state().folders.insert(id, folder.clone());
+        self.traps.state().dirs.insert(id, dir.clone());
         self.net.power_on(id);
         self.book.rise(id);
         let (mut host, seen) = (Host::new(id, self.dice.within(0, 20) as i64 - 10), Arc::default());
@@ -176,14 +176,12 @@ impl Fleet {
         let is_outsider = self.anchored.as_ref().is_some_and(|it| it.is_outsider);
         let process = Process { host: id, is_outsider, book, shared, seen: Arc::clone(&seen) };
         match self.anchored.clone() {
-            Some(work) => host.start().spawn(work.run(process, folder.clone(), self.learners)),
-            None => {
-                host.start().spawn(process.run(folder.clone(), self.learners, self.leave_within))
-            }
+            Some(work) => host.start().spawn(work.run(process, dir.clone(), self.learners)),
+            None => host.start().spawn(process.run(dir.clone(), self.learners, self.leave_within)),
         };
         let pod = Pod {
             host,
-            folder,
+            dir,
             seen,
             resumes: None,
             is_leaving: false,
@@ -210,25 +208,25 @@ impl Fleet {
         }
     }
 
-    /// Ends a replica, and deletes its folder.
+    /// Ends a replica, and deletes its directory.
     pub fn remove(&mut self, host: HostId, end: End) {
-        let _ = std::fs::remove_dir_all(self.take_folder(host));
+        let _ = std::fs::remove_dir_all(self.take_directory(host));
         if end == End::Kill {
             self.net.power_on(host);
         }
-        self.lost_folders += 1;
+        self.lost_directories += 1;
     }
 
-    /// Ends a replica, and returns its folder. The lists keep its address for a while.
-    pub fn take_folder(&mut self, host: HostId) -> PathBuf {
+    /// Ends a replica, and returns its directory. The lists keep its address for a while.
+    pub fn take_directory(&mut self, host: HostId) -> PathBuf {
         self.end(host, End::PowerLoss);
         let until = self.now + HEARTBEAT * *self.dice.pick(&[0, 0, 5, 30]);
         self.shared().existing.remove(&host);
         self.shared().stale.insert(host, until);
-        self.pods.remove(&host).expect("the replica exists").folder
+        self.pods.remove(&host).expect("the replica exists").dir
     }
 
-    /// Kills a replica, and starts it with its folder after so many heartbeats.
+    /// Kills a replica, and starts it with its directory after so many heartbeats.
     pub fn restart(&mut self, host: HostId, beats: u64) {
         self.end(host, End::Kill);
         self.pod(host).resumes = Some(self.now + HEARTBEAT * beats as u32);
@@ -262,7 +260,7 @@ impl Fleet {
         };
         runtime.spawn(shutdown.map(move |it| seen.lock().unwrap().ended = Some(it)));
         pod.is_leaving = true;
-        self.lost_folders += 1;
+        self.lost_directories += 1;
     }
 
     /// Sends an operator's request to refound the group. A refusal shows as a group that does not become ready.
@@ -373,9 +371,9 @@ impl Fleet {
             match effect {
                 Effect::Restart => {
                     self.restart(host, beats / 4);
-                    let folder = &self.pods[&host].folder;
-                    let _ = std::fs::remove_dir_all(folder);
-                    std::fs::rename(image_of(folder), folder).expect("the point has made a copy");
+                    let dir = &self.pods[&host].dir;
+                    let _ = std::fs::remove_dir_all(dir);
+                    std::fs::rename(image_of(dir), dir).expect("the point has made a copy");
                 }
                 Effect::Replace => {
                     self.remove(host, End::Kill);
@@ -403,8 +401,8 @@ impl Fleet {
         if pod.resumes.take_if(|at| *at <= now).is_some() {
             pod.host.paused = false;
             if pod.host.runtime.is_none() {
-                let folder = pod.folder.clone();
-                return self.start(host, folder);
+                let dir = pod.dir.clone();
+                return self.start(host, dir);
             }
         }
         let health = pod.with(Replica::health);
@@ -469,8 +467,8 @@ impl Fleet {
         self.pods[&host].with(leads) == Some(true)
     }
 
-    pub fn retired_folders(&self, host: HostId) -> usize {
-        let entries = std::fs::read_dir(&self.pods[&host].folder).into_iter().flatten().flatten();
+    pub fn retired_directories(&self, host: HostId) -> usize {
+        let entries = std::fs::read_dir(&self.pods[&host].dir).into_iter().flatten().flatten();
         entries.filter(|it| it.file_name().to_string_lossy().starts_with("retired-")).count()
     }
 

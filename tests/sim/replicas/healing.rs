@@ -75,17 +75,17 @@ impl Run {
         self.fleet.request(holder, |_| async move { Ok(session.map(drop)) });
     }
 
-    /// A member returns with its folder after other replicas have founded a new group.
+    /// A member returns with its directory after other replicas have founded a new group.
     pub(super) fn late_member(&mut self) {
         let hosts = self.found(3);
-        let folder = self.fleet.take_folder(hosts[0]);
+        let dir = self.fleet.take_directory(hosts[0]);
         hosts[1..].iter().for_each(|host| self.fleet.remove(*host, End::Kill));
         self.may_found_again = true;
         self.found(3);
         let late = self.fleet.new_host();
-        self.fleet.start(late, folder);
+        self.fleet.start(late, dir);
         self.await_ready();
-        if self.fleet.retired_folders(late) != 1 {
+        if self.fleet.retired_directories(late) != 1 {
             self.fleet.violation("lost writes: the last copy of the old group is not kept");
         }
     }

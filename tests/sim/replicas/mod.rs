@@ -6,7 +6,7 @@
 //!
 //! A plot is a pattern of faults. The directed plots reach situations that random faults reach too rarely.
 //!
-//! The folders are real and lose nothing at a kill, because the simulated disk cannot rename a folder. The other
+//! The directories are real and lose nothing at a kill, because the simulated disk cannot rename a directory. The other
 //! scenarios test power losses.
 
 mod acknowledged;
@@ -87,7 +87,7 @@ const PLOTS: [(&str, Condition, Plot); 26] = [
     ("total loss", Condition::A, Run::total_loss),
     ("lost majority", Condition::A, Run::lost_majority),
     ("new addresses", Condition::A, Run::moving),
-    ("copied folder", Condition::A, Run::copying),
+    ("copied directory", Condition::A, Run::copying),
     ("rolling update without shutdowns", Condition::A, Run::killing),
     ("faults during the founding", Condition::B, Run::founding),
     ("slow refounding", Condition::A, Run::refounding),
@@ -105,7 +105,7 @@ struct Run {
     fleet: Fleet,
     dice: Dice,
     condition: Condition,
-    /// Whether the faults can destroy the folders of a majority.
+    /// Whether the faults can destroy the directories of a majority.
     may_lose_majority: bool,
     /// Whether the faults allow a later group, which lacks the writes of the first one.
     may_found_again: bool,
@@ -301,20 +301,20 @@ impl Run {
         self.fleet.hosts().into_iter().for_each(|host| self.fleet.refound(host));
         self.may_found_again = true;
         self.wait(50, 60);
-        if self.fleet.hosts().iter().any(|host| self.fleet.retired_folders(*host) > 1) {
+        if self.fleet.hosts().iter().any(|host| self.fleet.retired_directories(*host) > 1) {
             self.fleet.violation("two groups: the group was refounded twice");
         }
     }
 
-    /// All replicas restart with their folders, at new or at exchanged addresses.
+    /// All replicas restart with their directories, at new or at exchanged addresses.
     fn moving(&mut self) {
         let mut hosts = self.found(3);
-        let folders: Vec<_> = hosts.iter().map(|host| self.fleet.take_folder(*host)).collect();
+        let dirs: Vec<_> = hosts.iter().map(|host| self.fleet.take_directory(*host)).collect();
         hosts.rotate_left(1);
         let are_exchanged = self.dice.percent(50);
-        for (host, folder) in hosts.into_iter().zip(folders) {
+        for (host, dir) in hosts.into_iter().zip(dirs) {
             let host = if are_exchanged { host } else { self.fleet.new_host() };
-            self.fleet.start(host, folder);
+            self.fleet.start(host, dir);
         }
     }
 
@@ -323,7 +323,8 @@ impl Run {
         self.await_voters();
         let copy = self.fleet.start_copy(*self.dice.pick(&hosts));
         if !self.fleet.until(60, |fleet| !fleet.hosts().contains(&copy)) {
-            self.fleet.violation("copy: a replica runs on the copy of a running member's folder");
+            self.fleet
+                .violation("copy: a replica runs on the copy of a running member's directory");
         }
     }
 }
@@ -427,7 +428,7 @@ impl Run {
             self.wait(0, longest);
         }
         self.wait(0, 35);
-        self.may_lose_majority = self.fleet.lost_folders > 0;
+        self.may_lose_majority = self.fleet.lost_directories > 0;
         self.may_found_again |= self.may_lose_majority;
     }
 }
@@ -437,7 +438,7 @@ impl Run {
     /// Ends all faults, and waits until the replicas write or report why they cannot. Returns which of these they do.
     fn recover(&mut self) -> &'static str {
         self.fleet.heal();
-        if self.fleet.lost_folders > 0 && self.fleet.hosts().len() < EXPECT {
+        if self.fleet.lost_directories > 0 && self.fleet.hosts().len() < EXPECT {
             self.add(EXPECT - self.fleet.hosts().len());
         }
         let (since, mut stopped_for) = (self.fleet.now, 0);

@@ -97,8 +97,8 @@ impl Run {
         outsiders.iter().for_each(|host| self.fleet.remove(*host, End::Kill));
     }
 
-    /// A replica starts on the folder of a later group: an unrelated one, or that of a clone.
-    pub(super) fn foreign_folder(&mut self) {
+    /// A replica starts on the directory of a later group: an unrelated one, or that of a clone.
+    pub(super) fn foreign_directory(&mut self) {
         let count = self.dice.within(1, 2) as usize;
         self.found(count);
         self.wait(3, 10);
@@ -108,38 +108,38 @@ impl Run {
         }
         let outsider = self.add_outsiders(&other, 1)[0];
         self.await_ready();
-        let folder = self.fleet.take_folder(outsider);
+        let dir = self.fleet.take_directory(outsider);
         if self.dice.percent(80) {
             self.stop_all();
         }
-        self.start_on(folder);
+        self.start_on(dir);
         self.wait(5, 10);
         self.any_fault();
         self.wait(0, 10);
     }
 
-    /// A folder moves into an empty anchor, and its replica crashes on the way.
+    /// A directory moves into an empty anchor, and its replica crashes on the way.
     pub(super) fn empty_anchor(&mut self) {
         let host = self.found(1)[0];
         let kept = self.fleet.acks();
-        let folder = self.fleet.take_folder(host);
+        let dir = self.fleet.take_directory(host);
         self.wipe_anchor();
         let points = [Point::ClaimPrepared, Point::ClaimWritten, Point::RefoundingRetired];
         self.fleet.traps.arm(*self.dice.pick(&points), Effect::Restart);
-        self.start_on(folder);
+        self.start_on(dir);
         self.await_ready();
         self.fleet.read_back(&kept);
     }
 
-    /// The only replica starts on an old copy of its own folder.
-    pub(super) fn reverted_folder(&mut self) {
+    /// The only replica starts on an old copy of its own directory.
+    pub(super) fn reverted_directory(&mut self) {
         let host = self.found(1)[0];
         self.wait(0, 10);
-        let folder = self.fleet.copy_of(host);
+        let dir = self.fleet.copy_of(host);
         // The record has to show that the group has gone on.
         self.wait(12, 30);
         self.stop_all();
-        self.start_on(folder);
+        self.start_on(dir);
     }
 }
 
@@ -156,14 +156,14 @@ impl Run {
     }
 
     fn start_restored(&mut self, backup: &[u8]) {
-        let folder = self.fleet.new_folder();
-        let file = folder.with_extension("backup");
+        let dir = self.fleet.new_directory();
+        let file = dir.with_extension("backup");
         std::fs::write(&file, backup).unwrap();
-        block_on(Backup::restore(file, &folder)).unwrap();
+        block_on(Backup::restore(file, &dir)).unwrap();
         if self.dice.percent(25) {
             self.fleet.traps.arm(Point::RestoreRenumbered, Effect::Restart);
         }
-        self.start_on(folder);
+        self.start_on(dir);
     }
 
     fn wipe_anchor(&mut self) {
@@ -172,9 +172,9 @@ impl Run {
         self.work().done.lock().unwrap().is_wiped = true;
     }
 
-    fn start_on(&mut self, folder: PathBuf) {
+    fn start_on(&mut self, dir: PathBuf) {
         let host = self.fleet.new_host();
-        self.fleet.start(host, folder);
+        self.fleet.start(host, dir);
     }
 
     fn stop_all(&mut self) {

@@ -73,12 +73,12 @@ fn address(host: HostId) -> String {
 
 impl Process {
     /// Starts the replica, and writes every few heartbeats.
-    pub async fn run(self, folder: PathBuf, learners: usize, leave_within: Duration) {
+    pub async fn run(self, dir: PathBuf, learners: usize, leave_within: Duration) {
         let resolver = self.clone();
         let autopilot = Autopilot::from_fn(move || resolver.clone().look_up(), EXPECT)
             .learners(learners)
             .leave_within(leave_within);
-        let replica = match self.builder(folder).autopilot(autopilot).await {
+        let replica = match self.builder(dir).autopilot(autopilot).await {
             Ok(replica) => replica,
             Err(error) => return self.seen.lock().unwrap().ended = Some(Err(error)),
         };
@@ -93,8 +93,8 @@ impl Process {
         }
     }
 
-    pub fn builder(&self, folder: PathBuf) -> quorate::NodeBuilder {
-        Node::builder(folder)
+    pub fn builder(&self, dir: PathBuf) -> quorate::NodeBuilder {
+        Node::builder(dir)
             .listen(&*address(self.host))
             .group_name("sim")
             .heartbeat(HEARTBEAT)

@@ -181,7 +181,7 @@ impl Run {
         }
     }
 
-    /// A tool changes the data of a group that runs, has stopped, or restarts on its folders.
+    /// A tool changes the data of a group that runs, has stopped, or restarts on its directories.
     fn takeover(&mut self) {
         let count = self.dice.within(1, 2) as usize;
         let hosts = self.found(count);
@@ -218,13 +218,13 @@ impl Run {
 pub(super) async fn change_anchor(
     group: StoredGroup,
     process: &Process,
-    folder: &Path,
+    dir: &Path,
 ) -> Result<Ack, Error> {
     let start = process.book.stamp();
     let takeover = group.take_over(true).await?;
-    let file = folder.with_extension("backup");
+    let file = dir.with_extension("backup");
     let written = takeover.contents().bytes.as_ref().map(|it| std::fs::write(&file, it).unwrap());
-    let draft = takeover.draft(written.map(|()| &*file), folder).await?;
+    let draft = takeover.draft(written.map(|()| &*file), dir).await?;
     let key = "h/tool".to_owned();
     let revision = draft.node().client().put(&key, "").await?.get();
     draft.commit().await?;

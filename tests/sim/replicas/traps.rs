@@ -1,7 +1,7 @@
 //! Faults at the named points of founding and replacement.
 //!
 //! A process that is killed at a point still runs until the end of the step. Its network is cut at the point, and its
-//! folder is copied there, so that nothing counts that it does later.
+//! directory is copied there, so that nothing counts that it does later.
 
 use crate::book::Book;
 use crate::dice::{Delay, Dice};
@@ -16,9 +16,9 @@ use std::time::Duration;
 /// What happens to the replica that reaches a point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It is killed, and starts again with its folder.
+    /// It is killed, and starts again with its directory.
     Restart,
-    /// It is killed, and a replica with an empty folder starts.
+    /// It is killed, and a replica with an empty directory starts.
     Replace,
     Pause,
     /// It is cut off from all others.
@@ -40,7 +40,7 @@ pub struct Traps {
 pub struct TrapState {
     pub armed: Vec<(Point, Effect)>,
     pub fired: BTreeMap<HostId, Effect>,
-    pub folders: BTreeMap<HostId, PathBuf>,
+    pub dirs: BTreeMap<HostId, PathBuf>,
     /// The hosts on which a sync of the log hangs, and those whose disk reports no free space.
     pub stalled: BTreeSet<HostId>,
     pub full: BTreeSet<HostId>,
@@ -89,7 +89,7 @@ impl Hook for Traps {
         let how = if is_killed { ENDED } else { STALLED };
         *state.counts.entry(format!("{how}: {point:?}")).or_default() += 1;
         if effect == Effect::Restart {
-            copy_folder(&state.folders[&host], &image_of(&state.folders[&host]));
+            copy_directory(&state.dirs[&host], &image_of(&state.dirs[&host]));
         }
         if let Effect::IsolateOther(other) = effect {
             self.net.cut(host, other);
@@ -100,9 +100,9 @@ impl Hook for Traps {
         }
     }
 
-    fn free_space(&self, folder: &Path) -> FreeSpace {
+    fn free_space(&self, dir: &Path) -> FreeSpace {
         let state = self.state();
-        let is_full = state.full.iter().any(|host| folder.starts_with(&state.folders[host]));
+        let is_full = state.full.iter().any(|host| dir.starts_with(&state.dirs[host]));
         if is_full { FreeSpace::Exhausted } else { FreeSpace::Unknown }
     }
 
@@ -115,17 +115,17 @@ impl Hook for Traps {
     }
 }
 
-/// The place of the copy that is made of `folder` at a point.
-pub fn image_of(folder: &Path) -> PathBuf {
-    folder.with_extension("image")
+/// The place of the copy that is made of `dir` at a point.
+pub fn image_of(dir: &Path) -> PathBuf {
+    dir.with_extension("image")
 }
 
-pub fn copy_folder(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a folder can be made");
+pub fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("a directory can be made");
     for entry in std::fs::read_dir(from).into_iter().flatten().flatten() {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if from.is_dir() {
-            copy_folder(&from, &to);
+            copy_directory(&from, &to);
         } else {
             std::fs::copy(from, to).expect("a file can be copied");
         }

@@ -34,20 +34,20 @@ pub struct Browser {
     session: Option<Value>,
     /// The events of the tab so far.
     events: Vec<Value>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Browser {
     pub fn start() -> Self {
         let program = programs::chromium().expect("install Chromium, or set CHROMIUM to its path");
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >&2"#]).arg(program).args(FLAGS);
-        command.arg(format!("--user-data-dir={}", folder.path().join("profile").display()));
+        command.arg(format!("--user-data-dir={}", dir.path().join("profile").display()));
         if rustix::process::geteuid().is_root() {
             command.arg("--no-sandbox"); // Chromium refuses to start as root with its sandbox
         }
-        let log = fs::File::create(folder.path().join("log")).unwrap();
+        let log = fs::File::create(dir.path().join("log")).unwrap();
         let mut process =
             ChildProcess::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log));
         // The length of the channel is limited by the events of one test.
@@ -57,7 +57,7 @@ impl Browser {
         thread::spawn(move || parsed.try_for_each(|message| sender.send(message)));
 
         let mut browser =
-            Self { process, messages, last_id: 0, session: None, events: vec![], folder };
+            Self { process, messages, last_id: 0, session: None, events: vec![], dir };
         let tab = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
         let attach = json!({ "targetId": tab["targetId"], "flatten": true });
         browser.session = Some(browser.call("Target.attachToTarget", attach)["sessionId"].take());
@@ -138,7 +138,7 @@ impl Browser {
         let _ = self.process.stdin.as_ref().unwrap().write_all(format!("{command}\0").as_bytes());
         loop {
             let Ok(mut message) = self.messages.recv_timeout(PATIENCE) else {
-                let log = fs::read_to_string(self.folder.path().join("log"));
+                let log = fs::read_to_string(self.dir.path().join("log"));
                 panic!("Chromium has not answered {method}: {}", log.unwrap_or_default());
             };
             if message["id"] == self.last_id {
@@ -152,7 +152,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Chromium ends its helper processes when the pipe closes. They would otherwise write into the folder while it
+        // Chromium ends its helper processes when the pipe closes. They would otherwise write into the directory while it
         // is removed.
         self.process.stdin = None;
         while self.messages.recv_timeout(PATIENCE).is_ok() {}

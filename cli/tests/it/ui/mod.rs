@@ -442,7 +442,7 @@ fn the_page_names_a_process_that_refuses_a_configuration() {
     }
 }
 
-/// Writes `docs/ui.png`. The dark and the narrow page go to cargo's folder for temporary files of tests.
+/// Writes `docs/ui.png`. The dark and the narrow page go to cargo's directory for temporary files of tests.
 #[test]
 #[ignore = "not a test: it makes the picture in the documentation"]
 fn picture() {

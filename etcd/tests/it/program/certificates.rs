@@ -7,22 +7,21 @@ use std::path::Path;
 use tokio::process::Command;
 
 /// Starts a member with TLS for its clients, and returns it with its URL.
-async fn start(folder: &Path, limit: &str) -> (Process, String) {
+async fn start(dir: &Path, limit: &str) -> (Process, String) {
     let (url, probes) = (format!("https://127.0.0.1:{}", free_port()), free_port());
     let flags = format!(
         "--listen-client-urls={url} --listen-metrics-urls=http://127.0.0.1:{probes} --cert-file=server.pem \
          --key-file=server.key {limit}"
     );
     let flags: Vec<_> = flags.split(' ').map(str::to_owned).collect();
-    let member =
-        Process::start(PROGRAM, folder, &probes.to_string(), (probes, free_port()), &flags);
+    let member = Process::start(PROGRAM, dir, &probes.to_string(), (probes, free_port()), &flags);
     member.ready().await;
     (member, url)
 }
 
-async fn is_served(folder: &Path, url: &str, options: &str) -> bool {
+async fn is_served(dir: &Path, url: &str, options: &str) -> bool {
     let mut curl = Command::new("curl");
-    curl.current_dir(folder).args([
+    curl.current_dir(dir).args([
         "--fail",
         "--noproxy",
         "*",
@@ -36,9 +35,9 @@ async fn is_served(folder: &Path, url: &str, options: &str) -> bool {
 #[needs(curl)]
 #[tokio::test]
 async fn clients_get_only_the_chosen_versions_and_ciphers() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    authority(folder, "ca")("server");
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    authority(dir, "ca")("server");
     for (limit, accepted, refused) in [
         ("--tls-min-version=TLS1.3", "--tlsv1.3", "--tls-max 1.2"),
         ("--tls-max-version=TLS1.2", "--tls-max 1.2", "--tlsv1.3"),
@@ -48,9 +47,9 @@ async fn clients_get_only_the_chosen_versions_and_ciphers() {
             "--tls-max 1.2 --ciphers AESGCM",
         ),
     ] {
-        let (_member, url) = start(folder, limit).await;
-        assert!(is_served(folder, &url, accepted).await, "{limit}");
-        assert!(!is_served(folder, &url, refused).await, "{limit}");
+        let (_member, url) = start(dir, limit).await;
+        assert!(is_served(dir, &url, accepted).await, "{limit}");
+        assert!(!is_served(dir, &url, refused).await, "{limit}");
     }
     for (limit, text) in [
         ("--cipher-suites=TLS_RSA_WITH_RC4_128_SHA", "choose from TLS_"),
@@ -60,7 +59,7 @@ async fn clients_get_only_the_chosen_versions_and_ciphers() {
         let flags = format!(
             "--listen-client-urls=https://127.0.0.1:0 --cert-file=server.pem --key-file=server.key {limit}"
         );
-        let output = run(folder, &flags.split(' ').collect::<Vec<_>>()).await;
+        let output = run(dir, &flags.split(' ').collect::<Vec<_>>()).await;
         assert!(String::from_utf8_lossy(&output.stderr).contains(text), "{output:?}");
     }
 }
@@ -68,9 +67,9 @@ async fn clients_get_only_the_chosen_versions_and_ciphers() {
 #[needs(curl, openssl)]
 #[tokio::test]
 async fn the_log_names_version_1_and_p_521_when_it_refuses_such_clients() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    authority(folder, "ca")("server");
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    authority(dir, "ca")("server");
     // rcgen can make neither certificate. Since version 3.2, OpenSSL writes version 1 only on request.
     let script = r#"
         new() { openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:$2 -subj /CN=$1 -keyout $1.key -out $1.pem $3; }
@@ -79,11 +78,11 @@ async fn the_log_names_version_1_and_p_521_when_it_refuses_such_clients() {
         new usual P-256 "$signed -addext extendedKeyUsage=clientAuth"
         new large P-521 "$signed -addext extendedKeyUsage=clientAuth"
         new old P-256 "$signed -x509v1" || new old P-256 "$signed""#;
-    succeeded(Command::new("sh").current_dir(folder).args(["-ec", script]).output().await.unwrap());
-    let (member, url) = start(folder, "--trusted-ca-file=clients.pem").await;
-    assert!(is_served(folder, &url, "--cert usual.pem --key usual.key").await);
+    succeeded(Command::new("sh").current_dir(dir).args(["-ec", script]).output().await.unwrap());
+    let (member, url) = start(dir, "--trusted-ca-file=clients.pem").await;
+    assert!(is_served(dir, &url, "--cert usual.pem --key usual.key").await);
     for (name, cause) in [("old", "X.509 version 1"), ("large", "P-521")] {
-        assert!(!is_served(folder, &url, &format!("--cert {name}.pem --key {name}.key")).await);
+        assert!(!is_served(dir, &url, &format!("--cert {name}.pem --key {name}.key")).await);
         eventually(cause, async || member.log().contains(cause)).await;
     }
 }
@@ -91,18 +90,18 @@ async fn the_log_names_version_1_and_p_521_when_it_refuses_such_clients() {
 #[needs(curl)]
 #[tokio::test]
 async fn without_client_cert_auth_a_certificate_names_no_user() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    authority(folder, "ca")("server");
-    std::fs::write(folder.join("secret"), "7".repeat(32)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    authority(dir, "ca")("server");
+    std::fs::write(dir.join("secret"), "7".repeat(32)).unwrap();
     for (flags, is_user) in [("--strict-identities", false), ("--client-cert-auth", true)] {
         let (_member, url) =
-            start(folder, &format!("--trusted-ca-file=ca.pem --peer-secret-file=secret {flags}"))
+            start(dir, &format!("--trusted-ca-file=ca.pem --peer-secret-file=secret {flags}"))
                 .await;
         let call = async |path: &str, body: &str| {
             let mut curl = Command::new("curl");
             curl.args("--noproxy * --cacert ca.pem --cert server.pem --key server.key".split(' '));
-            curl.current_dir(folder).args(["--data", body, &format!("{url}/v3/{path}")]);
+            curl.current_dir(dir).args(["--data", body, &format!("{url}/v3/{path}")]);
             String::from_utf8(curl.output().await.unwrap().stdout).unwrap()
         };
         let hashed = call("auth/user/add", r#"{"name":"root","hashedPassword":"x"}"#).await;

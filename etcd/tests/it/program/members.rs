@@ -11,7 +11,7 @@ use tonic::Status;
 
 /// The addresses and flags of a member, which can start several times.
 struct Host<'a> {
-    folder: &'a Path,
+    dir: &'a Path,
     name: &'a str,
     port: u16,
     peer: String,
@@ -19,20 +19,20 @@ struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
-    fn plain(folder: &'a Path, name: &'a str) -> Self {
+    fn plain(dir: &'a Path, name: &'a str) -> Self {
         let peer = format!("http://127.0.0.1:{}", free_port());
-        Self { folder, name, port: free_port(), peer, flags: Vec::new() }
+        Self { dir, name, port: free_port(), peer, flags: Vec::new() }
     }
 
     /// `name` is that of the certificate, and begins with the host.
-    fn with_tls(folder: &'a Path, name: &'a str) -> Self {
+    fn with_tls(dir: &'a Path, name: &'a str) -> Self {
         let flags = vec![
             format!("--peer-cert-file={name}.pem"),
             format!("--peer-key-file={name}.key"),
             "--peer-trusted-ca-file=ca.pem".to_owned(),
         ];
         let peer = format!("https://{}:{}", name.split('+').next().unwrap(), free_port());
-        Self { folder, name, port: free_port(), peer, flags }
+        Self { dir, name, port: free_port(), peer, flags }
     }
 
     /// Founds a group, or joins that of `others`.
@@ -49,7 +49,7 @@ impl<'a> Host<'a> {
                 if others.is_empty() { "token=own" } else { "state=existing" }
             ),
         ]);
-        Process::start(PROGRAM, self.folder, self.name, (self.port, 0), &flags)
+        Process::start(PROGRAM, self.dir, self.name, (self.port, 0), &flags)
     }
 
     async fn run(&self, others: &[&Self]) -> (Process, Etcd) {
@@ -94,8 +94,8 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, text: &str) {
 #[needs(etcdctl)]
 #[tokio::test]
 async fn added_members_keep_their_ids_and_roles_and_one_moves() {
-    let folder = tempfile::tempdir().unwrap();
-    let [a, b, mut c] = ["a", "b", "c"].map(|name| Host::plain(folder.path(), name));
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b, mut c] = ["a", "b", "c"].map(|name| Host::plain(dir.path(), name));
     let (first, etcd) = a.run(&[]).await;
     let printed =
         succeeded(etcdctl(&first.url(), &["member", "add", "b", "--peer-urls", &b.peer]).await);
@@ -129,8 +129,8 @@ async fn added_members_keep_their_ids_and_roles_and_one_moves() {
 
 #[tokio::test]
 async fn an_unstarted_member_is_updated_and_removed_and_bad_requests_change_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| Host::plain(folder.path(), name));
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| Host::plain(dir.path(), name));
     let (_first, etcd) = a.run(&[]).await;
     for url in
         ["", "127.0.0.1:1", "http://127.0.0.1", "http://0.0.0.0:1", "http://127.0.0.1:1/path"]
@@ -175,10 +175,10 @@ async fn an_unstarted_member_is_updated_and_removed_and_bad_requests_change_noth
 #[needs(etcdctl)]
 #[tokio::test]
 async fn a_member_that_was_down_trusts_a_leader_whose_host_was_added_meanwhile() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let names = ["127.0.0.2", "127.0.0.3", "127.0.0.4"];
-    names.into_iter().for_each(authority(folder.path(), "ca"));
-    let [a, b, c] = names.map(|name| Host::with_tls(folder.path(), name));
+    names.into_iter().for_each(authority(dir.path(), "ca"));
+    let [a, b, c] = names.map(|name| Host::with_tls(dir.path(), name));
     let (first, etcd) = a.run(&[]).await;
     let learner = add(&etcd, &b.peer, true).await.unwrap();
     let second = b.run(&[&a]).await;
@@ -194,7 +194,7 @@ async fn a_member_that_was_down_trusts_a_leader_whose_host_was_added_meanwhile()
     assert_eq!(at_second.list("k").await.len(), 1);
 
     // The founder's flags name no other host, and it needs one to repair its state.
-    let data = folder.path().join("127.0.0.2.etcd");
+    let data = dir.path().join("127.0.0.2.etcd");
     let saved = || std::fs::read_to_string(data.join("PEERS")).unwrap_or_default();
     eventually("the founder has saved its peers", async || saved().lines().count() == 3).await;
     etcd.promote(MemberPromoteRequest { id: learner }).await.unwrap();
@@ -230,10 +230,10 @@ async fn distrusted(node: &Process) {
 #[tokio::test]
 async fn a_certificate_of_the_authority_joins_only_after_its_host_is_admitted_and_never_beside_fixed_names()
  {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let names = ["127.0.0.2", "127.0.0.3", "127.0.0.4+member.quorate.internal", "127.0.0.5"];
-    names.into_iter().for_each(authority(folder.path(), "ca"));
-    let [by_host, guest, by_name, stranger] = names.map(|name| Host::with_tls(folder.path(), name));
+    names.into_iter().for_each(authority(dir.path(), "ca"));
+    let [by_host, guest, by_name, stranger] = names.map(|name| Host::with_tls(dir.path(), name));
     let ((_one, etcd), (_other, fixed)) = tokio::join!(by_host.run(&[]), by_name.run(&[]));
     add(&fixed, &stranger.peer, true).await.unwrap();
     let (joining, refused) = (guest.start(&[&by_host]), stranger.start(&[&by_name]));

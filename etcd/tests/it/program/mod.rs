@@ -13,16 +13,15 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use std::path::Path;
 use tokio::process::Command;
 
-async fn run(folder: &Path, arguments: &[&str]) -> std::process::Output {
-    let output =
-        Command::new(PROGRAM).current_dir(folder).args(arguments).kill_on_drop(true).output();
+async fn run(dir: &Path, arguments: &[&str]) -> std::process::Output {
+    let output = Command::new(PROGRAM).current_dir(dir).args(arguments).kill_on_drop(true).output();
     tokio::time::timeout(LONG, output).await.expect("it does not end").unwrap()
 }
 
 #[tokio::test]
-async fn a_start_with_wrong_flags_names_the_cause_and_leaves_no_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(folder.path().join("old/member/snap")).unwrap();
+async fn a_start_with_wrong_flags_names_the_cause_and_leaves_no_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("old/member/snap")).unwrap();
     let local = format!("--listen-client-urls=http://127.0.0.1:{}", free_port());
     for (flag, text) in [
         ("--listen-client-urls=http://0.0.0.0:0", "use TLS or a loopback address"),
@@ -36,20 +35,20 @@ async fn a_start_with_wrong_flags_names_the_cause_and_leaves_no_folder() {
         ("--config-file=missing.yaml", "missing.yaml: cannot read it"),
     ] {
         let output =
-            run(folder.path(), &[&local, "--initial-advertise-peer-urls=http://127.0.0.1:1", flag])
+            run(dir.path(), &[&local, "--initial-advertise-peer-urls=http://127.0.0.1:1", flag])
                 .await;
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && error.contains(text), "{flag}: {error}");
     }
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
-    assert!(succeeded(run(folder.path(), &["--version"]).await).starts_with("etcd Version: 3.5."));
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    assert!(succeeded(run(dir.path(), &["--version"]).await).starts_with("etcd Version: 3.5."));
 }
 
 #[tokio::test]
 async fn a_member_joins_is_promoted_restarts_and_is_removed() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let ports = [0; 2].map(|_| (free_port(), free_port()));
-    let first = Process::start(PROGRAM, folder.path(), "first", ports[0], &[]);
+    let first = Process::start(PROGRAM, dir.path(), "first", ports[0], &[]);
     first.ready().await;
     let etcd = Etcd::connect(first.port).await;
     let written = etcd.set("k", "v").await;
@@ -58,7 +57,7 @@ async fn a_member_joins_is_promoted_restarts_and_is_removed() {
         ports[0].1, ports[1].1
     );
     let flags = [cluster, "--initial-cluster-state=existing".to_owned()];
-    let mut new = Process::start(PROGRAM, folder.path(), "new", ports[1], &flags);
+    let mut new = Process::start(PROGRAM, dir.path(), "new", ports[1], &flags);
     new.ready().await;
     let listed =
         async || etcd.members(MemberListRequest { linearizable: true }).await.unwrap().members;
@@ -71,7 +70,7 @@ async fn a_member_joins_is_promoted_restarts_and_is_removed() {
 
     new.terminate();
     assert!(new.ended().await.success());
-    let mut new = Process::start(PROGRAM, folder.path(), "new", ports[1], &flags);
+    let mut new = Process::start(PROGRAM, dir.path(), "new", ports[1], &flags);
     new.ready().await;
     let hash = async |port| {
         Etcd::connect(port).await.hash_kv(HashKvRequest { revision: written }).await.unwrap().hash
@@ -89,17 +88,17 @@ async fn a_member_joins_is_promoted_restarts_and_is_removed() {
 
 #[tokio::test]
 async fn locks_and_promotions_work_with_the_longest_heartbeat() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let ports = [0; 2].map(|_| (free_port(), free_port()));
     let mut flags = vec!["--heartbeat-interval=10000".to_owned()];
-    let first = Process::start(PROGRAM, folder.path(), "first", ports[0], &flags);
+    let first = Process::start(PROGRAM, dir.path(), "first", ports[0], &flags);
     first.ready().await;
     let etcd = Etcd::connect(first.port).await;
     etcd.lock(LockRequest { name: bytes("lock"), lease: 0 }).await.unwrap();
 
     flags.push(format!("--initial-cluster=first=http://127.0.0.1:{}", ports[0].1));
     flags.push("--initial-cluster-state=existing".to_owned());
-    let new = Process::start(PROGRAM, folder.path(), "new", ports[1], &flags);
+    let new = Process::start(PROGRAM, dir.path(), "new", ports[1], &flags);
     new.ready().await;
     let listed = etcd.members(MemberListRequest { linearizable: true }).await.unwrap();
     etcd.promote(MemberPromoteRequest { id: listed.members[1].id }).await.unwrap();
@@ -107,10 +106,9 @@ async fn locks_and_promotions_work_with_the_longest_heartbeat() {
 
 #[tokio::test]
 async fn a_full_group_shows_etcds_alarm_and_error() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let flags = ["--quota-backend-bytes=1048576".to_owned()];
-    let member =
-        Process::start(PROGRAM, folder.path(), "small", (free_port(), free_port()), &flags);
+    let member = Process::start(PROGRAM, dir.path(), "small", (free_port(), free_port()), &flags);
     member.ready().await;
     let etcd = Etcd::connect(member.port).await;
     let put = PutRequest { key: bytes("k"), value: vec![1; 200_000].into(), ..Default::default() };
@@ -127,13 +125,13 @@ async fn a_full_group_shows_etcds_alarm_and_error() {
 
 /// Writes `<name>.pem` with a new authority. The result writes `<name>.pem` and `<name>.key` as Windows would. They
 /// are for 127.0.0.1, and for the hosts in the name, which has `+` between them.
-fn authority(folder: &Path, name: &str) -> impl Fn(&str) + use<> {
+fn authority(dir: &Path, name: &str) -> impl Fn(&str) + use<> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(rcgen::DnType::CommonName, name);
     let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    std::fs::write(folder.join(format!("{name}.pem")), issuer.pem()).unwrap();
-    let folder = folder.to_owned();
+    std::fs::write(dir.join(format!("{name}.pem")), issuer.pem()).unwrap();
+    let dir = dir.to_owned();
     move |name| {
         let key = KeyPair::generate().unwrap();
         let hosts = name.split('+').chain(["127.0.0.1"]);
@@ -144,7 +142,7 @@ fn authority(folder: &Path, name: &str) -> impl Fn(&str) + use<> {
         let mark = if name == "server" { "\u{feff}" } else { "" };
         for (ending, pem) in [("key", key.serialize_pem()), ("pem", certificate.pem())] {
             std::fs::write(
-                folder.join(format!("{name}.{ending}")),
+                dir.join(format!("{name}.{ending}")),
                 mark.to_owned() + &pem.replace('\n', "\r\n"),
             )
             .unwrap();
@@ -155,8 +153,8 @@ fn authority(folder: &Path, name: &str) -> impl Fn(&str) + use<> {
 #[needs(etcdctl)]
 #[tokio::test]
 async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_be_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let (sign, sign_other) = (authority(folder.path(), "ca"), authority(folder.path(), "other"));
+    let dir = tempfile::tempdir().unwrap();
+    let (sign, sign_other) = (authority(dir.path(), "ca"), authority(dir.path(), "other"));
     ["server", "client"].into_iter().for_each(sign);
     sign_other("stranger");
     let (ports, probes) = ([0; 2].map(|_| (free_port(), free_port())), free_port());
@@ -177,11 +175,11 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
         ),
     ];
     let members = [0, 1].map(|index| {
-        std::fs::write(folder.path().join(format!("{index}.yaml")), files[index].clone() + &peers)
+        std::fs::write(dir.path().join(format!("{index}.yaml")), files[index].clone() + &peers)
             .unwrap();
         Process::start(
             PROGRAM,
-            folder.path(),
+            dir.path(),
             ["a", "b"][index],
             ports[index],
             &[format!("--config-file={index}.yaml")],
@@ -192,7 +190,7 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
         .await;
     assert_eq!(http(probes, "POST /v3/kv/range", "{}").await.0, 404);
 
-    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let identity = |ca: &str, name: &str| {
         [("cacert", ca, "pem"), ("cert", name, "pem"), ("key", name, "key")]
             .map(|(flag, name, ending)| format!("--{flag}={}", path(&format!("{name}.{ending}"))))
@@ -205,7 +203,7 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
     let copy = async |to: &str, flags: &[String]| {
         let arguments =
             ["copy", "--from", &url, "--to", to].into_iter().chain(flags.iter().map(|it| &**it));
-        run(folder.path(), &arguments.collect::<Vec<_>>()).await
+        run(dir.path(), &arguments.collect::<Vec<_>>()).await
     };
     assert!(succeeded(copy("1", &identity("ca", "client")).await).contains("Keys: 1,"));
     assert!(!copy("2", &identity("ca", "stranger")).await.status.success());
@@ -220,8 +218,8 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
 #[needs(etcdctl)]
 #[tokio::test]
 async fn a_snapshot_of_etcdctl_is_a_backup_of_quorate() {
-    let (server, folder) = (Embedded::start().await, tempfile::tempdir().unwrap());
-    let (etcd, file) = (server.client().await, folder.path().join("snapshot.db"));
+    let (server, dir) = (Embedded::start().await, tempfile::tempdir().unwrap());
+    let (etcd, file) = (server.client().await, dir.path().join("snapshot.db"));
     etcd.set("large", vec![7; 1_500_000]).await;
     let revision = etcd.set("k", "v").await;
     succeeded(
@@ -237,8 +235,8 @@ async fn a_snapshot_of_etcdctl_is_a_backup_of_quorate() {
     let (blocks, digest) = saved.split_at(saved.len() - 32);
     assert_eq!(ring::digest::digest(&ring::digest::SHA256, blocks).as_ref(), digest);
 
-    Backup::restore(&file, folder.path().join("restored.etcd")).await.unwrap();
-    let restored = Process::alone(PROGRAM, folder.path(), "restored").await;
+    Backup::restore(&file, dir.path().join("restored.etcd")).await.unwrap();
+    let restored = Process::alone(PROGRAM, dir.path(), "restored").await;
     assert_eq!(Etcd::connect(restored.port).await.list("large").await[0].value, vec![7; 1_500_000]);
 
     saved[1000] ^= 1;
@@ -252,8 +250,8 @@ async fn a_snapshot_of_etcdctl_is_a_backup_of_quorate() {
 #[needs(etcd)]
 #[tokio::test]
 async fn the_keys_and_leases_of_an_etcd_are_copied_whole_or_not_at_all() {
-    let folder = tempfile::tempdir().unwrap();
-    let source = Process::etcd(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let source = Process::etcd(dir.path()).await;
     let etcd = Etcd::connect(source.port).await;
     futures::future::join_all(
         (0..300).map(|index| etcd.set(format!("k/{index}"), [index as u8, 0xff])),
@@ -264,13 +262,13 @@ async fn the_keys_and_leases_of_an_etcd_are_copied_whole_or_not_at_all() {
     let revision =
         etcd.put(PutRequest { key: bytes("k/leased"), lease, ..Default::default() }).await.unwrap();
     let revision = revision.header.unwrap().revision;
-    let copy = async |to| run(folder.path(), &["copy", "--from", &source.url(), "--to", to]).await;
+    let copy = async |to| run(dir.path(), &["copy", "--from", &source.url(), "--to", to]).await;
     let said = succeeded(copy("copy").await);
     assert!(said.contains(&format!("revision {revision} of etcd. Keys: 302, leases: 1")), "{said}");
     assert!(said.trim().ends_with("quorate restore copy DATA_DIR"), "{said}");
 
-    let data = folder.path().join("new");
-    Backup::restore(folder.path().join("copy"), &data).await.unwrap();
+    let data = dir.path().join("new");
+    Backup::restore(dir.path().join("copy"), &data).await.unwrap();
     let node = quorate::Node::builder(data).revisions_without_clock().solo().await.unwrap();
     // No revision of etcd comes back, however high that was.
     let first = node.client().get("k/0").await.unwrap().unwrap();
@@ -281,12 +279,12 @@ async fn the_keys_and_leases_of_an_etcd_are_copied_whole_or_not_at_all() {
     assert!(copied.map(content).eq(etcd.list("k/").await.into_iter().map(content)));
 
     assert_eq!(copy("copy").await.status.code(), Some(2), "the file exists");
-    let of_file = run(folder.path(), &["copy", "--from=copy", "--to=second"]).await;
+    let of_file = run(dir.path(), &["copy", "--from=copy", "--to=second"]).await;
     assert!(String::from_utf8_lossy(&of_file.stderr).contains("etcdutl snapshot restore"));
     etcd.set([b'x'; 2000], "v").await;
     let error = String::from_utf8(copy("second").await.stderr).unwrap();
     assert!(error.contains("cannot copy the key \"xxx") && error.contains("1024"), "{error}");
-    let names = std::fs::read_dir(folder.path())
+    let names = std::fs::read_dir(dir.path())
         .unwrap()
         .map(|it| it.unwrap().file_name().into_string().unwrap());
     assert_eq!(names.filter(|name| name == "second" || name.starts_with('.')).count(), 0);

@@ -336,8 +336,8 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect(name))
 }
 
-async fn start_pair(folder: &std::path::Path, seed: u64) -> (Pair, [Process; 2]) {
-    let servers = tokio::join!(Process::etcd(folder), Process::alone(PROGRAM, folder, "quorate"));
+async fn start_pair(dir: &std::path::Path, seed: u64) -> (Pair, [Process; 2]) {
+    let servers = tokio::join!(Process::etcd(dir), Process::alone(PROGRAM, dir, "quorate"));
     let clients = [Etcd::connect(servers.0.port).await, Etcd::connect(servers.1.port).await];
     (Pair { clients, seed, outcomes: BTreeMap::new() }, [servers.0, servers.1])
 }
@@ -345,10 +345,10 @@ async fn start_pair(folder: &std::path::Path, seed: u64) -> (Pair, [Process; 2])
 #[needs(etcd)]
 #[tokio::test]
 async fn random_requests_get_the_answers_of_etcd() {
-    let (seed, folder) = (number("SEED").unwrap_or(1), tempfile::tempdir().unwrap());
+    let (seed, dir) = (number("SEED").unwrap_or(1), tempfile::tempdir().unwrap());
     let requests = number("REQUESTS").unwrap_or(5000);
     println!("SEED={seed} REQUESTS={requests}");
-    let (mut pair, _servers) = start_pair(folder.path(), seed).await;
+    let (mut pair, _servers) = start_pair(dir.path(), seed).await;
     let mut dice = Dice { rng: Rng::with_seed(seed), revision: 1, compacted: 0 };
     for _ in 0..requests {
         let revision = match dice.rng.u8(..100) {
@@ -406,8 +406,8 @@ async fn random_requests_get_the_answers_of_etcd() {
 #[needs(etcd)]
 #[tokio::test]
 async fn requests_at_the_limits_get_the_answers_of_etcd() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut pair, _servers) = start_pair(folder.path(), 0).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut pair, _servers) = start_pair(dir.path(), 0).await;
     let put = |key: Vec<u8>, bytes| PutRequest {
         key: key.into(),
         value: vec![b'v'; bytes].into(),

@@ -74,8 +74,8 @@ async fn log_in(pair: &mut Pair, name: &str, password: &str) -> Option<[Etcd; 2]
 #[needs(etcd)]
 #[tokio::test]
 async fn random_requests_with_users_get_the_answers_of_etcd() {
-    let (seed, folder) = (number("SEED").unwrap_or(1), tempfile::tempdir().unwrap());
-    let (mut pair, servers) = start_pair(folder.path(), seed).await;
+    let (seed, dir) = (number("SEED").unwrap_or(1), tempfile::tempdir().unwrap());
+    let (mut pair, servers) = start_pair(dir.path(), seed).await;
     let is_3_4 = http(servers[0].port, "GET /version", "").await.1.contains("\"3.4.");
     let mut dice = Dice { rng: Rng::with_seed(seed), revision: 1, compacted: 0 };
     let user = |name: &str| AuthUserAddRequest {

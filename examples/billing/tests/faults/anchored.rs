@@ -7,7 +7,7 @@ use quorate_test_kit::{Signal, free_address, needs};
 use tokio::time::Instant;
 
 impl Service {
-    /// Ends the oldest processes, and then starts as many with empty folders.
+    /// Ends the oldest processes, and then starts as many with empty directories.
     async fn replace(&mut self, count: usize, signal: Signal) {
         let mut old: Vec<_> = self.pods.drain(..count).collect();
         old.iter().for_each(|pod| pod.process.signal(signal));
@@ -65,7 +65,7 @@ async fn two_processes_with_an_anchor_need_no_operator() {
 async fn the_fences_accept_a_service_that_is_restored_after_a_restart_and_restored_again() {
     let mut service = Service::start(1, true).await;
     let db = service.database().await;
-    let file = service.folder.path().join("backup");
+    let file = service.dir.path().join("backup");
     let client = Client::connect(&service.peers).await.unwrap();
     client.put("billing/settings", SETTINGS).await.unwrap();
     client.backup(tokio::fs::File::create(&file).await.unwrap()).await.unwrap();
@@ -78,7 +78,7 @@ async fn the_fences_accept_a_service_that_is_restored_after_a_restart_and_restor
         assert!(old.process.ended().await.success());
         let highest = number(&db, "SELECT max(token) FROM fences").await;
         let address = free_address();
-        Backup::restore(&file, service.folder_of(&address)).await.unwrap();
+        Backup::restore(&file, service.directory_of(&address)).await.unwrap();
         db.batch_execute("DELETE FROM quorate.quorate_anchor WHERE name = 'billing'")
             .await
             .unwrap();

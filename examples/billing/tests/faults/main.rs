@@ -28,7 +28,7 @@ struct Service {
     peers: Vec<String>,
     has_anchor: bool,
     postgres: Postgres,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Pod {
@@ -64,9 +64,9 @@ async fn number(db: &tokio_postgres::Client, query: &str) -> i64 {
 impl Service {
     async fn start(count: usize, has_anchor: bool) -> Self {
         let postgres = Postgres::new().await;
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let peers = free_addresses(count);
-        let mut service = Self { pods: Vec::new(), peers, has_anchor, postgres, folder };
+        let mut service = Self { pods: Vec::new(), peers, has_anchor, postgres, dir };
         service.pods =
             service.peers.iter().map(|it| service.spawn(it, &service.postgres.url())).collect();
         service.works().await;
@@ -77,13 +77,13 @@ impl Service {
         connect(&self.postgres).await
     }
 
-    fn folder_of(&self, address: &str) -> PathBuf {
-        self.folder.path().join(address.replace([':', '.'], "-"))
+    fn directory_of(&self, address: &str) -> PathBuf {
+        self.dir.path().join(address.replace([':', '.'], "-"))
     }
 
     fn spawn(&self, address: &str, database: &str) -> Pod {
         let http = free_address();
-        let folder = self.folder_of(address);
+        let dir = self.directory_of(address);
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-example-billing"));
         command.env_clear().env("HTTP", &http).env("DATABASE_URL", database);
         match self.has_anchor {
@@ -92,8 +92,8 @@ impl Service {
             false => command.env("QUORATE_PEERS", self.peers.join(",")),
         };
         command.env("QUORATE_LISTEN", address).env("QUORATE_ANCHOR_KEY", quorate_test_kit::SECRET);
-        command.env("QUORATE_DATA_DIR", &folder);
-        Pod { process: ChildProcess::with_log(&mut command, &folder.with_extension("log")), http }
+        command.env("QUORATE_DATA_DIR", &dir);
+        Pod { process: ChildProcess::with_log(&mut command, &dir.with_extension("log")), http }
     }
 
     fn add(&mut self, database: &str) -> Pod {

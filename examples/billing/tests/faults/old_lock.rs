@@ -22,7 +22,7 @@ struct Deployment {
     processes: Vec<Process>,
     db: tokio_postgres::Client,
     postgres: Postgres,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Deployment {
@@ -31,8 +31,8 @@ impl Deployment {
         let postgres = Postgres::new().await;
         postgres.execute("CREATE TABLE steps (number bigserial, term integer, release bigint)");
         let db = connect(&postgres).await;
-        let folder = tempfile::tempdir().unwrap();
-        let mut deployment = Self { processes: Vec::new(), db, postgres, folder };
+        let dir = tempfile::tempdir().unwrap();
+        let mut deployment = Self { processes: Vec::new(), db, postgres, dir };
         deployment.add(0).await;
         deployment.add(0).await;
         deployment
@@ -41,14 +41,14 @@ impl Deployment {
     /// Returns when the new process contends, and the work has gone on beside it.
     async fn add(&mut self, release: i64) {
         let address = free_address();
-        let folder = self.folder.path().join(address.replace([':', '.'], "-"));
+        let dir = self.dir.path().join(address.replace([':', '.'], "-"));
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-example-old-lock"));
         command.env_clear().env("RELEASE", release.to_string());
         command.env("DATABASE_URL", self.postgres.url());
         command.env("QUORATE_ANCHOR", self.postgres.url()).env("QUORATE_PERMIT", "6s");
         command.env("QUORATE_ANCHOR_KEY", quorate_test_kit::SECRET);
-        command.env("QUORATE_LISTEN", &address).env("QUORATE_DATA_DIR", &folder);
-        let child = ChildProcess::with_log(&mut command, &folder.with_extension("log"));
+        command.env("QUORATE_LISTEN", &address).env("QUORATE_DATA_DIR", &dir);
+        let child = ChildProcess::with_log(&mut command, &dir.with_extension("log"));
         until("the process is ready", || child.log().contains("the rollout may go on")).await;
 
         if release >= 2 {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0.0.0.0:7401, quorate-0.quorate:7401  ─▶  127.0.0.1:<free port>
-//! /data                                 ─▶  <temporary folder>/quorate-0
+//! /data                                 ─▶  <temporary directory>/quorate-0
 //! ```
 
 use crate::manifest::{Workload, text};
@@ -25,16 +25,16 @@ pub struct Cluster {
     /// A free address for another program.
     pub spare_address: SocketAddr,
     /// Declared last, so that it is removed after the processes have ended.
-    pub folder: TempDir,
+    pub dir: TempDir,
 }
 
 impl Cluster {
     /// Prepares the pods, and starts none.
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder is made");
+        let dir = tempfile::tempdir().expect("a temporary directory is made");
         let free_address = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let pod = |name: String, workload: &Workload| {
-            let mut pod = Pod::new(name, workload.clone(), folder.path());
+            let mut pod = Pod::new(name, workload.clone(), dir.path());
             pod.addresses = workload.ports().into_iter().map(|it| (it, free_address())).collect();
             pod
         };
@@ -50,7 +50,7 @@ impl Cluster {
         for pod in members.iter_mut().chain([&mut client]) {
             set_variables(pod, &names);
         }
-        Self { members, client, spare_address: free_address(), folder }
+        Self { members, client, spare_address: free_address(), dir }
     }
 
     /// Starts all members, and waits until they are ready.

@@ -84,22 +84,22 @@ struct Prometheus {
 impl Prometheus {
     /// Starts Prometheus with `prometheus.yml`, whose targets are replaced by the members of `cluster`.
     fn start(cluster: &Cluster) -> Self {
-        let (folder, address) = (cluster.folder.path(), cluster.spare_address);
+        let (dir, address) = (cluster.dir.path(), cluster.spare_address);
         let (mut configuration, targets) =
             (manifest::read("prometheus.yml"), targets("prometheus.yml"));
         assert_eq!(targets.len(), cluster.members.len());
         for (target, pod) in targets.iter().zip(&cluster.members) {
             configuration = configuration.replace(target, &pod.address("http").to_string());
         }
-        fs::write(folder.join("prometheus.yml"), configuration).unwrap();
-        fs::copy(manifest::path("alerts.yml"), folder.join("alerts.yml")).unwrap();
+        fs::write(dir.join("prometheus.yml"), configuration).unwrap();
+        fs::copy(manifest::path("alerts.yml"), dir.join("alerts.yml")).unwrap();
         let mut command = Command::new("prometheus");
         command
-            .current_dir(folder)
+            .current_dir(dir)
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=samples"]);
         command.arg(format!("--web.listen-address={address}"));
         Self {
-            _process: ChildProcess::with_log(&mut command, &folder.join("prometheus.log")),
+            _process: ChildProcess::with_log(&mut command, &dir.join("prometheus.log")),
             address,
         }
     }

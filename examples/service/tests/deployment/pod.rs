@@ -41,14 +41,14 @@ pub struct Pod {
     /// The local address of each `containerPort`.
     pub addresses: BTreeMap<u64, SocketAddr>,
     pub variables: BTreeMap<String, String>,
-    /// The folder that stands for the pod's volume.
+    /// The directory that stands for the pod's volume.
     pub volume: PathBuf,
     log: PathBuf,
 }
 
 impl Pod {
-    pub fn new(name: String, workload: Workload, folder: &Path) -> Self {
-        let (volume, log) = (folder.join(&name), folder.join(format!("{name}.log")));
+    pub fn new(name: String, workload: Workload, dir: &Path) -> Self {
+        let (volume, log) = (dir.join(&name), dir.join(format!("{name}.log")));
         let (addresses, variables) = Default::default();
         Self { process: None, name, workload, addresses, variables, volume, log }
     }

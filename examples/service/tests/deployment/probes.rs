@@ -65,7 +65,7 @@ fn hang_file(pod: &Pod) -> PathBuf {
 async fn cluster_with_disks_that_can_hang() -> Cluster {
     let mut cluster = Cluster::new();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deployment/hang.c");
-    let library = cluster.folder.path().join("hang.so");
+    let library = cluster.dir.path().join("hang.so");
     let compiled =
         Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
     assert!(compiled.expect("cc is installed").success());

@@ -19,13 +19,13 @@ fn the_name_of_the_peers_lists_every_replica() {
 }
 
 #[tokio::test]
-async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty_folders() {
-    let (folder, workload) = (tempfile::tempdir().unwrap(), Workload::replicas());
+async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty_directories() {
+    let (dir, workload) = (tempfile::tempdir().unwrap(), Workload::replicas());
     let addresses = free_addresses(12);
     let address = |at: usize| addresses[at].parse::<SocketAddr>().unwrap();
     let peers: Vec<_> = (0..6).map(|at| address(at).to_string()).collect();
     let pod = |at: usize| {
-        let mut pod = Pod::new(format!("counter-{at}"), workload.clone(), folder.path());
+        let mut pod = Pod::new(format!("counter-{at}"), workload.clone(), dir.path());
         pod.variables = workload.variables(&pod.name).into_iter().collect();
         pod.addresses.insert(workload.port("http"), address(6 + at));
         pod.set("HTTP_LISTEN", address(6 + at));

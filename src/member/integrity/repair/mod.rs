@@ -1,8 +1,8 @@
 //! Repairs a state that is not trusted: replaces it with the state of another member, before the node starts. A state
 //! is not trusted if its hash differs from the group's, or if its bytes have changed on the disk.
 //!
-//! Two files in the data folder control the repair: `UNTRUSTED` marks the state as not trusted, and `CURRENT` names the
-//! folder of the state in use.
+//! Two files in the data directory control the repair: `UNTRUSTED` marks the state as not trusted, and `CURRENT` names the
+//! directory of the state in use.
 //!
 //! ```text
 //! UNTRUSTED names members ─▶ ask each: at which log index is your state? ─▶ does this log continue from there?
@@ -128,7 +128,7 @@ const CLOSING: Duration = Duration::from_secs(5);
 /// A repair helps only if the damage is in the tables and the log could be read. A member that has lost its log has
 /// forgotten its vote and the entries that it acknowledged, and must not continue with the state of another member.
 pub(crate) fn distrust_damaged<'a>(
-    folder: &'a Path,
+    dir: &'a Path,
     map_bytes: usize,
     log: &'a LogStore,
     fault: Fault,
@@ -137,7 +137,7 @@ pub(crate) fn distrust_damaged<'a>(
         if !fault.is_of_tables() || log.is_pristine() {
             return fault.into();
         }
-        match mark_damaged(folder, map_bytes, log).await {
+        match mark_damaged(dir, map_bytes, log).await {
             Ok(true) => with_repair_advice(&fault.into()),
             Ok(false) => fault.into(),
             Err(unmarked) => {
@@ -148,10 +148,10 @@ pub(crate) fn distrust_damaged<'a>(
     })
 }
 
-async fn mark_damaged(folder: &Path, map_bytes: usize, log: &LogStore) -> Result<bool, Fault> {
+async fn mark_damaged(dir: &Path, map_bytes: usize, log: &LogStore) -> Result<bool, Fault> {
     let records = Records::open(log).await?;
     let Some(founding) = &records.founding else { return Ok(false) };
-    let generations = Generations::open(folder)?;
+    let generations = Generations::open(dir)?;
     let in_log = members_in_log(log).await?.newest;
     let members = in_log.or_else(|| members_in(&generations, map_bytes));
     // A repair needs another member that has the state. Count only voters, because a learner may not have it yet.
@@ -217,7 +217,7 @@ pub(crate) fn with_repair_advice(error: &Error) -> Error {
     Reason::Corrupt { detail }.into()
 }
 
-/// The pending repair of a data folder whose state is marked as untrusted. It must run before the node starts.
+/// The pending repair of a data directory whose state is marked as untrusted. It must run before the node starts.
 #[derive(Debug)]
 pub(crate) struct StateRepair {
     generations: Generations,
@@ -261,14 +261,14 @@ impl From<LoadError> for Refused {
 }
 
 impl StateRepair {
-    /// Returns a repair if the state in `folder` is marked as untrusted.
-    pub(crate) fn find(folder: &Path, map_bytes: usize) -> Result<Option<Self>, Fault> {
-        let content = Generations::untrusted(folder)?;
+    /// Returns a repair if the state in `dir` is marked as untrusted.
+    pub(crate) fn find(dir: &Path, map_bytes: usize) -> Result<Option<Self>, Fault> {
+        let content = Generations::untrusted(dir)?;
         if bug(Bug::UntrustedIsOpened) {
             return Ok(None);
         }
         let Some(content) = content else { return Ok(None) };
-        let generations = Generations::open(folder)?;
+        let generations = Generations::open(dir)?;
         let (why, members) = DistrustReason::read(content);
         Ok(Some(Self { generations, map_bytes, why, members }))
     }
@@ -439,7 +439,7 @@ impl RepairClient {
         let mut members: Vec<(u64, Peer)> = members
             .into_iter()
             .flatten()
-            // The answer does not include the member's incarnation (the random id of its data folder), so use 0. The
+            // The answer does not include the member's incarnation (the random id of its data directory), so use 0. The
             // node id is enough to identify the member, because ids are never reused.
             .map(|member| (member.id.get(), Peer { address: member.address, incarnation: 0 }))
             .collect();

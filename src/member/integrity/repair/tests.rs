@@ -21,14 +21,14 @@ fn id(term: u64, index: u64) -> LogId {
     log_id(LogPosition { term, node: term, index })
 }
 
-/// Creates a data folder whose log has entries of these terms, beginning at index 0.
+/// Creates a data directory whose log has entries of these terms, beginning at index 0.
 async fn log(terms: &[u64]) -> (tempfile::TempDir, LogStore) {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(&folder.path().join("raft"), 64 << 20).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = LogStore::open(&dir.path().join("raft"), 64 << 20).unwrap();
     let entry = |(index, term)| Entry::new(id(term, index), EntryPayload::Blank);
     let entries: Vec<_> = (0..).zip(terms.iter().copied()).map(entry).collect();
     log.append(entries, IOFlushed::noop()).await.unwrap();
-    (folder, log)
+    (dir, log)
 }
 
 /// Calls [`fit`] for a state whose last entry is `at`. Returns the log's last entry, or `None` if the state is refused.
@@ -42,7 +42,7 @@ async fn end_after_fitting(log: &LogStore, at: LogId) -> Option<Option<LogId>> {
 
 #[tokio::test]
 async fn a_fetched_state_that_matches_or_is_ahead_of_the_log_truncates_no_entries() {
-    let (_folder, log) = log(&[0, 1, 1, 2, 2]).await;
+    let (_dir, log) = log(&[0, 1, 1, 2, 2]).await;
     for at in [id(0, 0), id(1, 2), id(2, 4)] {
         assert_eq!(end_after_fitting(&log, at).await, Some(Some(id(2, 4))), "{at}");
     }
@@ -59,10 +59,10 @@ async fn a_repair_truncates_only_the_log_entries_that_conflict_with_the_fetched_
         (&[3, 3], id(4, 0), None),
     ];
     for (number, (terms, at, end)) in cases.into_iter().enumerate() {
-        let (folder, log) = log(terms).await;
+        let (dir, log) = log(terms).await;
         assert_eq!(end_after_fitting(&log, at).await, Some(end), "case {number}");
         assert!(log.close(Duration::from_secs(10)));
-        let log = LogStore::open(&folder.path().join("raft"), 64 << 20).unwrap();
+        let log = LogStore::open(&dir.path().join("raft"), 64 << 20).unwrap();
         assert_eq!(log.ends().1, end, "case {number}: the truncation is on the disk");
     }
 }
@@ -74,7 +74,7 @@ async fn a_state_is_refused_if_the_log_has_a_later_term_at_or_before_its_index()
     let cases: [(&[u64], LogId); 3] =
         [(&[0, 1, 5, 5], id(4, 9)), (&[0, 1, 5, 5, 6], id(4, 3)), (&[5, 5], id(4, 0))];
     for (number, (terms, at)) in cases.into_iter().enumerate() {
-        let (_folder, log) = log(terms).await;
+        let (_dir, log) = log(terms).await;
         let before = log.ends();
         assert_eq!(end_after_fitting(&log, at).await, None, "case {number}");
         assert_eq!(log.ends(), before);
@@ -83,7 +83,7 @@ async fn a_state_is_refused_if_the_log_has_a_later_term_at_or_before_its_index()
 
 #[tokio::test]
 async fn a_fetched_state_is_refused_if_it_leaves_a_gap_or_conflicts_with_committed_entries() {
-    let (_folder, mut log) = log(&[0, 1, 1, 2, 2, 3]).await;
+    let (_dir, mut log) = log(&[0, 1, 1, 2, 2, 3]).await;
     log.purge(id(2, 3)).await.unwrap();
     log.save_committed(Some(id(2, 4))).await.unwrap();
     assert_eq!(end_after_fitting(&log, id(1, 2)).await, None, "entries would be missing");
@@ -118,14 +118,14 @@ async fn a_repair_raises_the_vote_to_the_term_of_the_fetched_state_and_never_low
         (Some(vote(7, 1, true)), vote(7, 1, true)),
     ];
     for (own, expected) in raised {
-        let (folder, mut log) = log(&[0, 1]).await;
+        let (dir, mut log) = log(&[0, 1]).await;
         if let Some(own) = &own {
             log.save_vote(own).await.unwrap();
         }
         raise_vote(&log, id(5, 9)).await.unwrap();
         assert_eq!(log.vote(), Some(expected), "{own:?}");
         assert!(log.close(Duration::from_secs(10)));
-        let log = LogStore::open(&folder.path().join("raft"), 64 << 20).unwrap();
+        let log = LogStore::open(&dir.path().join("raft"), 64 << 20).unwrap();
         assert_eq!(log.vote(), Some(expected), "{own:?}: the vote is on the disk");
     }
 }
@@ -237,10 +237,10 @@ async fn a_repair_finds_the_current_members_if_all_known_members_have_left() {
     let nobody = Peer { address: "127.0.0.1:1".into(), incarnation: 2 };
     // Two cases: a current member listens at the address of a founding member, or only at a seed address.
     for (founder, seeds) in [(founder, vec![]), (nobody, vec![address])] {
-        let (folder, log) = log(&[0, 1, 1]).await;
+        let (dir, log) = log(&[0, 1, 1]).await;
         let pulled = seeder.pulled.load(Ordering::Relaxed);
-        Generations::open(folder.path()).unwrap().distrust(b"").unwrap();
-        let repair = StateRepair::find(folder.path(), 64 << 20).unwrap().unwrap();
+        Generations::open(dir.path()).unwrap().distrust(b"").unwrap();
+        let repair = StateRepair::find(dir.path(), 64 << 20).unwrap().unwrap();
         let others = std::iter::once((2, founder));
         let requester = requester(seeds);
         let run = std::pin::pin!(repair.run(&log, &requester, others, Duration::from_secs(60)));
@@ -259,14 +259,14 @@ async fn a_repair_finds_the_current_members_if_all_known_members_have_left() {
 /// The repair must refuse an unusable state before the transfer, which can be gigabytes and slows the sender down.
 #[tokio::test]
 async fn a_repair_does_not_download_a_state_that_ends_before_the_local_log_begins() {
-    let (folder, mut log) = log(&[0, 1, 1, 2, 2, 3]).await;
+    let (dir, mut log) = log(&[0, 1, 1, 2, 2, 3]).await;
     log.purge(id(2, 3)).await.unwrap();
     let (seeder, server) = seeder(2, id(1, 2)).await;
     let peer = Peer { address: server.local_address().to_string(), incarnation: 2 };
     let requester = requester(Vec::new());
     let run = async || {
-        Generations::open(folder.path()).unwrap().distrust(b"").unwrap();
-        let repair = StateRepair::find(folder.path(), 64 << 20).unwrap().unwrap();
+        Generations::open(dir.path()).unwrap().distrust(b"").unwrap();
+        let repair = StateRepair::find(dir.path(), 64 << 20).unwrap().unwrap();
         let others = std::iter::once((2, peer.clone()));
         repair.run(&log, &requester, others, Duration::ZERO).await.unwrap_err()
     };
@@ -298,11 +298,11 @@ async fn marking_a_state_as_damaged_does_not_overwrite_its_mark_as_diverged() {
         (&damaged, &differs, &differs),
         (&damaged, &damaged, &damaged),
     ] {
-        let (folder, state) = empty_state();
+        let (dir, state) = empty_state();
         state.distrust(first.1.clone(), first.0 == DistrustReason::Differs).await.unwrap();
         state.fail(Fault::from_reason(Reason::StateDiffers { index: 4, own: 1, others: 2 }));
         state.distrust(second.1.clone(), second.0 == DistrustReason::Differs).await.unwrap();
-        let mark = Generations::untrusted(folder.path()).unwrap();
+        let mark = Generations::untrusted(dir.path()).unwrap();
         assert_eq!(mark.as_deref(), Some(&stays.1[..]), "{:?}, then {:?}", first.0, second.0);
         assert!(state.close(Duration::from_secs(10)));
     }

@@ -10,7 +10,7 @@ const NEW: &str = "new-0123456789abcdef0123456789abcdef";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restarts_lead_from_plain_text_to_a_secret_and_to_another() {
     let mut group = Group::start(3, HEARTBEAT).await;
-    let file = group.folder.path().join("secret");
+    let file = group.dir.path().join("secret");
     std::fs::write(&file, format!("\u{feff}{OLD}\r\n{NEW}\r\n")).unwrap();
     let builder = Client::builder().endpoints(&group.addresses).timeout(LONG);
     let client = builder.clone().tls(Tls::secret_file(file).optional()).connect().await.unwrap();

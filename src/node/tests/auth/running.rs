@@ -235,20 +235,20 @@ async fn a_member_without_a_majority_logs_in_and_denies_by_its_last_policy() {
 async fn a_restored_or_recovered_group_still_denies_unless_it_is_restored_without_authentication() {
     let mut it = Protected::start(1, policy()).await;
     let token = it.ann(0).await.auth().token().await.unwrap();
-    let (file, folder) = (it.authority.path("backup"), |name: &str| it.authority.path(name));
+    let (file, dir) = (it.authority.path("backup"), |name: &str| it.authority.path(name));
     let mut bytes = Vec::new();
     it.group.node(0).backup(&mut bytes).await.unwrap();
     std::fs::write(&file, bytes).unwrap();
     it.group.shutdown().await;
-    Backup::restore(&file, folder("restored")).await.unwrap();
-    Backup::restore_without_auth(&file, folder("open")).await.unwrap();
-    // A refounding of replicas recovers a member's folder in this way.
+    Backup::restore(&file, dir("restored")).await.unwrap();
+    Backup::restore_without_auth(&file, dir("open")).await.unwrap();
+    // A refounding of replicas recovers a member's directory in this way.
     let files = ReplicaFiles { data: it.group.data(0), log_dir: None, map_bytes: 64 << 20 };
     let staged = files.stage_member(crate::api::founding::Tail::Keep, None).unwrap();
     files.replace(staged.revision, staged.revision + 1, Default::default()).unwrap();
 
     for (data, is_enabled) in
-        [(folder("restored"), true), (it.group.data(0), true), (folder("open"), false)]
+        [(dir("restored"), true), (it.group.data(0), true), (dir("open"), false)]
     {
         let node = Node::builder(data).listen("127.0.0.1:0").solo().await.unwrap();
         let builder = Client::builder().endpoints([node.local_address().unwrap().to_string()]);

@@ -5,8 +5,8 @@ use super::*;
 use crate::logging::tests::Records;
 use crate::node::tests::reports::is_alone;
 
-fn files_below(folder: &Path, found: &mut Vec<Vec<u8>>) {
-    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+fn files_below(dir: &Path, found: &mut Vec<Vec<u8>>) {
+    for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
         match entry.file_type().unwrap().is_dir() {
             true => files_below(&entry.path(), found),
             false => found.push(std::fs::read(entry.path()).unwrap()),

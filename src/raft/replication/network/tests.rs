@@ -135,7 +135,7 @@ impl Handler for Peer {
 struct Kit {
     receiver: Arc<Mutex<Receiver>>,
     connection: PeerConnection,
-    _folder: TempDir,
+    _dir: TempDir,
     _server: Server,
     _wire: tokio::task::JoinSet<()>,
 }
@@ -158,7 +158,7 @@ async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
     });
     let identity = Identity { group: 1, node: 1, incarnation: 1 };
     let rate_limiter = RateLimiter::new(NonZeroU64::new(bytes_per_second).unwrap());
-    let (folder, state) = empty_state();
+    let (dir, state) = empty_state();
     let level = GroupLevel::new(Arc::clone(&state), LevelOption::default());
     let source = SnapshotSource { rate_limiter, state };
     let timing = Timing { heartbeat: BEATS };
@@ -168,24 +168,24 @@ async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
         Network::new(identity, timing, (Security::Plaintext, Default::default()), said, source);
     let peer = super::Peer { address, ..super::Peer::default() };
     let connection = network.connection(PeerKind::Snapshot, 2, &peer);
-    Kit { receiver, connection, _folder: folder, _server: server, _wire: wire }
+    Kit { receiver, connection, _dir: dir, _server: server, _wire: wire }
 }
 
 /// A state of about three megabytes.
 fn filled() -> (TempDir, Arc<State>) {
-    let (folder, state) = empty_state();
+    let (dir, state) = empty_state();
     let put = |index| op_entry(index, Op::put(format!("k{index}"), vec![index as u8; 500_000]));
     state.apply_for_test(&(0..6).map(put).collect::<Vec<_>>());
-    (folder, state)
+    (dir, state)
 }
 
-/// The folder of a state from `filled`, a snapshot of that state, and the bytes that its transfer sends.
+/// The directory of a state from `filled`, a snapshot of that state, and the bytes that its transfer sends.
 fn snapshot() -> (TempDir, SnapshotOf, Vec<u8>) {
-    let (folder, state) = filled();
+    let (dir, state) = filled();
     let view = || futures::executor::block_on(state.durable_view()).unwrap();
     let mut reader = SnapshotReader::new(view());
     let bytes = std::iter::from_fn(|| reader.next_chunk(1 << 20).unwrap()).flatten().collect();
-    (folder, of(view()), bytes)
+    (dir, of(view()), bytes)
 }
 
 fn of(view: mvcc::View) -> SnapshotOf {
@@ -221,7 +221,7 @@ async fn the_timeout_of_large_messages_grows_after_a_timeout() {
 
 #[tokio::test]
 async fn a_snapshot_resumes_after_its_connection_broke() {
-    let (_folder, snapshot, expected) = snapshot();
+    let (_dir, snapshot, expected) = snapshot();
     let then = [(2, Then::BreaksBefore), (3, Then::BreaksBefore), (5, Then::BreaksAfter)];
     let mut kit = kit(&then, 1 << 40).await;
     send(&mut kit, snapshot).await.unwrap();
@@ -236,7 +236,7 @@ async fn a_snapshot_resumes_after_its_connection_broke() {
 #[tokio::test]
 async fn a_cancelled_transfer_is_continued_only_for_the_same_snapshot() {
     for (has_changed, transfers) in [(false, 1), (true, 2)] {
-        let ((_folder, state), mut kit) = (filled(), kit(&[], 8 << 20).await);
+        let ((_dir, state), mut kit) = (filled(), kit(&[], 8 << 20).await);
         let (vote, first) = (Vote::new_committed(1, 1), of(state.durable_view().await.unwrap()));
         let mut cancelled = kit.connection.send_or_continue(vote, first).boxed();
         while kit.receiver.lock().unwrap().chunks == 0 {
@@ -256,7 +256,7 @@ async fn a_cancelled_transfer_is_continued_only_for_the_same_snapshot() {
 
 #[tokio::test]
 async fn a_snapshot_transfer_fails_instead_of_resuming_if_the_receiver_restarted() {
-    let (_folder, snapshot, _) = snapshot();
+    let (_dir, snapshot, _) = snapshot();
     let mut kit = kit(&[(2, Then::Forgets)], 1 << 40).await;
     let error = send(&mut kit, snapshot).await.unwrap_err();
     assert!(is_lost(&error), "openraft tries again: {error:?}");
@@ -266,7 +266,7 @@ async fn a_snapshot_transfer_fails_instead_of_resuming_if_the_receiver_restarted
 
 #[tokio::test]
 async fn a_transfer_fails_if_the_receiver_reports_an_unexpected_offset_at_resume() {
-    let (_folder, snapshot, _) = snapshot();
+    let (_dir, snapshot, _) = snapshot();
     // Break the connection at the second chunk, and add a byte to the data that the receiver holds. When the sender
     // tries to resume, the receiver reports an offset at which no chunk begins.
     let mut kit = kit(&[(1, Then::BreaksAfter), (2, Then::BreaksBefore)], 1 << 40).await;
@@ -289,7 +289,7 @@ async fn a_transfer_fails_if_the_receiver_reports_an_unexpected_offset_at_resume
 async fn a_sender_checks_all_its_rows_if_its_snapshot_is_refused_as_damaged() {
     let wants_scan =
         |kit: &Kit| kit.connection.state().scan_requested.notified().now_or_never().is_some();
-    let (_folder, snapshot, _) = snapshot();
+    let (_dir, snapshot, _) = snapshot();
     let mut kit = kit(&[], 1 << 40).await;
     kit.receiver.lock().unwrap().is_damaged = true;
     kit.connection.refused(Reason::Malformed { what: "snapshot: so".to_owned() }.into());
@@ -302,7 +302,7 @@ async fn a_sender_checks_all_its_rows_if_its_snapshot_is_refused_as_damaged() {
 /// At two megabytes per second, three megabytes take a second and a half.
 #[tokio::test]
 async fn a_snapshot_is_sent_at_the_configured_rate() {
-    let (_folder, snapshot, expected) = snapshot();
+    let (_dir, snapshot, expected) = snapshot();
     const RATE: u64 = 2_000_000;
     let mut kit = kit(&[], RATE).await;
     let begun = Instant::now();
@@ -325,7 +325,7 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
 /// takes ten seconds for each chunk would keep the file growing for days.
 #[tokio::test]
 async fn a_snapshot_that_is_too_slow_is_aborted() {
-    let (_folder, snapshot, _) = snapshot();
+    let (_dir, snapshot, _) = snapshot();
     let mut kit = kit(&[], 1 << 40).await;
     // Enforce the minimum rate from the start. The configured rate is so high that any real transfer is too slow.
     let source = &mut kit.connection.network.source;
@@ -345,7 +345,7 @@ async fn a_snapshot_that_is_too_slow_is_aborted() {
 /// fill the leader's disk. During the next attempt, writes can reuse the pages that the aborted attempt has released.
 #[tokio::test]
 async fn a_snapshot_is_aborted_if_the_file_grows_too_much_and_a_later_one_succeeds() {
-    let (_folder, state) = filled();
+    let (_dir, state) = filled();
     let mut kit = kit(&[], 1 << 40).await;
     let disk = lmdb::DiskSpace { all: 1 << 30, left: 6 << 20 };
     *kit.connection.state().pretended.lock().unwrap() = Some(disk);
@@ -377,13 +377,13 @@ async fn a_snapshot_is_aborted_if_the_file_grows_too_much_and_a_later_one_succee
 #[tokio::test]
 async fn damaged_rows_abort_a_snapshot_and_stop_the_sender_if_a_majority_remains() {
     for (voters, is_spare) in [(3, true), (1, false)] {
-        let (folder, snapshot, _) = snapshot();
+        let (dir, snapshot, _) = snapshot();
         let peer =
             |id: u64| (id, crate::raft::Peer { address: format!("a:{id}"), incarnation: id });
         // Add one learner to the voters. It must not count towards the majority.
         let nodes = (1..=voters + 1).map(peer).collect::<BTreeMap<_, _>>();
         let members = crate::raft::Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
-        damage(folder.path(), &[3; 1000]);
+        damage(dir.path(), &[3; 1000]);
         let mut kit = kit(&[], 1 << 40).await;
         // A sender with damaged rows stops only if the other voters are a majority without it. It must decide this from
         // its current membership, so apply a membership entry that the snapshot does not contain.

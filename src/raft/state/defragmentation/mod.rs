@@ -40,7 +40,7 @@
 //!   copied, the member aborts the defragmentation instead of delaying writes.
 
 use super::State;
-use super::draft::{Draft, DraftFolder, Loaded};
+use super::draft::{Draft, DraftDirectory, Loaded};
 use super::flush_recorder::{DefragmentError, RecordedFlushes};
 use super::threads::{ApplyJob, DefragmentedTables, FlushJob, replying};
 use crate::error::{Error, Fault, Reason};
@@ -159,7 +159,7 @@ fn ended(state: &State, fault: Fault) -> DefragmentError {
 
 /// Called by the flush thread: writes the last recorded flushes to the copy, and makes the copy the current state.
 fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, DefragmentError> {
-    let Loaded { store, folder } = copy;
+    let Loaded { store, dir } = copy;
     state.check().map_err(|_| DefragmentError::Ended)?;
     point(Point::DefragmentSwitches);
     while let Some((flush, _)) = state.flush_recorder.next()? {
@@ -178,10 +178,10 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
         return Err(DefragmentError::Differs("their revisions or log positions differ"));
     }
     let _mine = state.lock_for_change().map_err(|fault| ended(state, fault))?;
-    let prepared = state.generations.prepare(&folder.path).map_err(DefragmentError::Disk)?;
+    let prepared = state.generations.prepare(&dir.path).map_err(DefragmentError::Disk)?;
     point(Point::DefragmentAnnounced);
-    // Keep the copy's folder: even if `publish` fails, `CURRENT` may already name the copy.
-    folder.keep();
+    // Keep the copy's directory: even if `publish` fails, `CURRENT` may already name the copy.
+    dir.keep();
     prepared.publish().map_err(|fault| ended(state, fault))?;
     point(Point::DefragmentPublished);
     Ok(store)
@@ -377,17 +377,17 @@ impl State {
         let DefragmentTuning { piece_bytes, bytes_per_second, .. } = limits.tuning;
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
         self.check_disk_space(limits, bytes.saturating_sub(free))?;
-        let folder = DraftFolder { path: self.generations.draft(), _receiving: None };
-        // The folders of states are numbered in ascending order, and a state can only replace one with a lower number.
-        // So check for an incoming snapshot only now that the copy's folder has its number. A snapshot that begins
+        let dir = DraftDirectory { path: self.generations.draft(), _receiving: None };
+        // The directories of states are numbered in ascending order, and a state can only replace one with a lower number.
+        // So check for an incoming snapshot only now that the copy's directory has its number. A snapshot that begins
         // after this check gets a higher number, and can still be installed once the copy is current.
         self.check_copy(source)?;
         let map_bytes = limits.map_bytes.unwrap_or(self.map_bytes);
         let store = source.clone();
         let begin = move || {
             let loader =
-                SnapshotLoader::new(&folder.path, map_bytes).map_err(DefragmentError::Disk)?;
-            let draft = Draft { loader: loader.with_batch_bytes(piece_bytes), folder };
+                SnapshotLoader::new(&dir.path, map_bytes).map_err(DefragmentError::Disk)?;
+            let draft = Draft { loader: loader.with_batch_bytes(piece_bytes), dir };
             Ok(Copying { _walk: store.walk(), reader: SnapshotReader::new(view), draft })
         };
         let mut copying = on_blocking_thread(begin).await?;

@@ -73,20 +73,20 @@ async fn apply_and_flush(state: &Arc<State>, indexes: std::ops::Range<u64>) {
     state.flush().await.unwrap();
 }
 
-/// A state at entry 1999, in a new folder. Most pages of its file are free.
+/// A state at entry 1999, in a new directory. Most pages of its file are free.
 async fn with_free_pages() -> (tempfile::TempDir, Arc<State>) {
-    let (folder, state) = empty_state();
+    let (dir, state) = empty_state();
     for part in 0..20 {
         apply_and_flush(&state, part * 100..part * 100 + 100).await;
     }
     while !state.compact_step(1000).await.unwrap().0 {}
     assert!(FAST.are_passed(state.store().unwrap().free().unwrap()));
-    (folder, state)
+    (dir, state)
 }
 
 /// The content of a state that has applied the entries before `upto` and was never defragmented.
 async fn expected(upto: u64) -> Content {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     apply_and_flush(&state, 0..upto).await;
     content(&state)
 }
@@ -103,8 +103,8 @@ fn content(state: &State) -> Content {
     (view.hash(), format!("{:?}", state.progress()), events.changes)
 }
 
-fn files(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).unwrap();
+fn files(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut states: Vec<_> = names.filter(|name| name.starts_with("state-")).collect();
     states.sort();
@@ -112,22 +112,22 @@ fn files(folder: &Path) -> Vec<String> {
 }
 
 /// Checks the whole state: in memory, in the tables, and after a restart.
-async fn check(folder: &Path, state: Arc<State>, upto: u64) {
+async fn check(dir: &Path, state: Arc<State>, upto: u64) {
     let expected = expected(upto).await;
     assert_eq!(content(&state), expected);
     state.flush().await.unwrap();
     assert_eq!(content(&state), expected);
     state.store().unwrap().view().unwrap().verify().unwrap();
     assert!(state.close(Duration::from_secs(10)));
-    let again = State::open_unsynced(folder);
+    let again = State::open_unsynced(dir);
     assert_eq!(content(&again), expected);
     again.store().unwrap().view().unwrap().verify().unwrap();
-    assert_eq!(files(folder).len(), 1, "no old file is left");
+    assert_eq!(files(dir).len(), 1, "no old file is left");
 }
 
 #[tokio::test]
 async fn defragmentation_shrinks_the_file_while_entries_are_applied() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let reader = state.view().unwrap();
     let hash = reader.hash();
 
@@ -158,7 +158,7 @@ async fn defragmentation_shrinks_the_file_while_entries_are_applied() {
     let (defragmented, ()) = futures::future::join(defragmenting, flushing).await;
     assert!(defragmented.after < defragmented.before / 2, "{defragmented:?}");
     assert_eq!(
-        files(folder.path()),
+        files(dir.path()),
         ["state-000001", "state-000002"],
         "the old file still has a reader"
     );
@@ -169,17 +169,17 @@ async fn defragmentation_shrinks_the_file_while_entries_are_applied() {
     while !state.generations.remove_older().unwrap() {
         tokio::task::yield_now().await;
     }
-    assert_eq!(files(folder.path()), ["state-000002"]);
+    assert_eq!(files(dir.path()), ["state-000002"]);
     assert!(state.store().unwrap().bytes().unwrap() < defragmented.before);
     let upto = writer.join().unwrap();
-    check(folder.path(), state, upto).await;
+    check(dir.path(), state, upto).await;
 }
 
 /// Some entries are flushed while the rows are copied, and some are applied but not flushed when the tables are
 /// replaced.
 #[tokio::test]
 async fn entries_that_are_applied_during_defragmentation_are_kept() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     for round in 0..3 {
         let from = 2000 + round * 300;
         state.flush().await.unwrap();
@@ -204,13 +204,13 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
         assert!(tables.applied().map(|at| at.index) >= Some(from + 199));
         assert_eq!(tables.recompute_hash().unwrap(), tables.hash(), "rows and position differ");
     }
-    check(folder.path(), state, 2900).await;
+    check(dir.path(), state, 2900).await;
 }
 
 /// While the copy replaces the tables, flushes wait, but the apply thread goes on.
 #[tokio::test]
 async fn entries_are_still_applied_while_the_defragmented_copy_replaces_the_tables() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let (view, _recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
@@ -228,12 +228,12 @@ async fn entries_are_still_applied_while_the_defragmented_copy_replaces_the_tabl
     settled.await.unwrap();
     assert!(!state.store().unwrap().is(&source));
     drop(source);
-    check(folder.path(), state, 2200).await;
+    check(dir.path(), state, 2200).await;
 }
 
 #[tokio::test]
 async fn defragmentation_is_abandoned_if_too_much_is_written_meanwhile() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let (view, recording) = state.begin_recording(10_000).await.unwrap();
     let source = view.store();
     for part in 0..20 {
@@ -244,37 +244,37 @@ async fn defragmentation_is_abandoned_if_too_much_is_written_meanwhile() {
     let copied = state.copy(view, &source, &FAST).await;
     assert!(matches!(copied, Err(DefragmentError::Overtaken)), "{copied:?}");
     drop((recording, source));
-    assert_eq!(files(folder.path()), ["state-000001"]);
+    assert_eq!(files(dir.path()), ["state-000001"]);
     state.defragment(&FAST).await.unwrap();
-    check(folder.path(), state, 2200).await;
+    check(dir.path(), state, 2200).await;
 }
 
 #[tokio::test]
 async fn a_full_disk_aborts_the_defragmentation_but_does_not_stop_the_member() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     // A file that cannot grow fails like a full disk, in the middle of a transaction.
     let full = DefragmentLimits { map_bytes: Some(256 << 10), ..FAST };
     let error = state.defragment(&full).await.unwrap_err();
     assert!(matches!(error, DefragmentError::Disk(_)), "{error}");
-    assert_eq!(files(folder.path()), ["state-000001"]);
+    assert_eq!(files(dir.path()), ["state-000001"]);
     assert!(state.check().is_ok());
 
-    // Writing the copy's name to `CURRENT` needs disk space too. Make it fail with a folder at the temporary path.
-    std::fs::create_dir(folder.path().join("CURRENT.draft")).unwrap();
+    // Writing the copy's name to `CURRENT` needs disk space too. Make it fail with a directory at the temporary path.
+    std::fs::create_dir(dir.path().join("CURRENT.draft")).unwrap();
     apply(&state, 2000..2100);
     let error = state.defragment(&FAST).await.unwrap_err();
     assert!(matches!(error, DefragmentError::Disk(_)), "{error}");
-    assert_eq!(files(folder.path()), ["state-000001"]);
-    std::fs::remove_dir(folder.path().join("CURRENT.draft")).unwrap();
+    assert_eq!(files(dir.path()), ["state-000001"]);
+    std::fs::remove_dir(dir.path().join("CURRENT.draft")).unwrap();
     apply(&state, 2100..2200);
     state.defragment(&FAST).await.unwrap();
-    check(folder.path(), state, 2200).await;
+    check(dir.path(), state, 2200).await;
 }
 
 /// A copy that filled the disk would leave no space for the Raft log, which every write needs.
 #[tokio::test]
 async fn defragmentation_stops_when_the_free_disk_space_is_low() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let (bytes, free) = state.store().unwrap().free().unwrap();
     assert!(SHIPPED.spare_bytes > 0 && bytes > free);
 
@@ -282,7 +282,7 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
     let scarce = DefragmentLimits { disk_left: |_| Some(SHIPPED.spare_bytes), ..FAST };
     let error = state.defragment(&scarce).await.unwrap_err();
     assert!(matches!(error, DefragmentError::NoDiskSpace), "{error}");
-    assert_eq!(files(folder.path()), ["state-000001"]);
+    assert_eq!(files(dir.path()), ["state-000001"]);
 
     // The disk gets full while the copy is written.
     let fills = |_: &Generations| {
@@ -297,7 +297,7 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
     };
     let error = state.defragment(&filled).await.unwrap_err();
     assert!(matches!(error, DefragmentError::NoDiskSpace), "{error}");
-    assert_eq!(files(folder.path()), ["state-000001"]);
+    assert_eq!(files(dir.path()), ["state-000001"]);
     assert!(state.check().is_ok());
 
     // Defragmentation runs if the free space is unknown, or if no reserve is configured.
@@ -311,13 +311,13 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
         })
         .await
         .unwrap();
-    check(folder.path(), state, 2100).await;
+    check(dir.path(), state, 2100).await;
 }
 
 /// After a failure, a batch of entries may be applied only in part, so readers must not get a new version of the state.
 #[tokio::test]
 async fn readers_keep_the_old_tables_if_the_member_fails_while_they_are_replaced() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let (view, _recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
@@ -331,7 +331,7 @@ async fn readers_keep_the_old_tables_if_the_member_fails_while_they_are_replaced
     drop(flush_blocked);
     // When the next job runs, the flush thread has made the copy current and has replied.
     drop(hold_flushing(&state));
-    let current = std::fs::read_to_string(folder.path().join("CURRENT")).unwrap();
+    let current = std::fs::read_to_string(dir.path().join("CURRENT")).unwrap();
     assert!(current.starts_with("state-000002 "), "{current}");
 
     state.fail(Fault::assertion("this failure is part of the test"));
@@ -342,18 +342,18 @@ async fn readers_keep_the_old_tables_if_the_member_fails_while_they_are_replaced
 
 #[tokio::test]
 async fn the_member_stops_if_switching_to_the_defragmented_copy_has_an_unknown_outcome() {
-    let (folder, state) = with_free_pages().await;
-    let current = folder.path().join("CURRENT");
+    let (dir, state) = with_free_pages().await;
+    let current = dir.path().join("CURRENT");
     std::fs::remove_file(&current).unwrap();
     std::fs::create_dir_all(current.join("in the way")).unwrap();
     assert!(matches!(state.defragment(&FAST).await, Err(DefragmentError::Ended)));
     assert!(state.check().is_err() && state.flush().await.is_err());
-    assert_eq!(files(folder.path()), ["state-000001", "state-000002"]);
+    assert_eq!(files(dir.path()), ["state-000001", "state-000002"]);
 }
 
 #[tokio::test]
 async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_installed() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
 
     // A snapshot is being received.
     let draft = state.draft().unwrap();
@@ -371,7 +371,7 @@ async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_insta
     drop((recording, source));
     assert!(state.store().unwrap().is(&state.view().unwrap().store()));
 
-    // A snapshot is received but not installed yet, so defragmentation must refuse. The copy would get a higher folder
+    // A snapshot is received but not installed yet, so defragmentation must refuse. The copy would get a higher directory
     // number than the snapshot. A state can only replace one with a lower number, so the snapshot could no longer be
     // installed.
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
@@ -379,16 +379,16 @@ async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_insta
     state.swap(installed).await.unwrap();
     apply(&state, 2000..2100);
     state.defragment(&FAST).await.unwrap();
-    // A snapshot that is received after the defragmentation gets a higher folder number, and can be installed.
+    // A snapshot that is received after the defragmentation gets a higher directory number, and can be installed.
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
     state.swap(installed).await.unwrap();
-    check(folder.path(), state, 2100).await;
+    check(dir.path(), state, 2100).await;
 }
 
 /// A snapshot or backup that is being sent continues to read the old file.
 #[tokio::test]
 async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let read = |reader: &mut SnapshotReader| {
         std::iter::from_fn(|| reader.next_chunk(1 << 20).unwrap()).flatten().collect::<Vec<u8>>()
     };
@@ -400,14 +400,14 @@ async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
     sent.extend(read(&mut reader));
     assert!(sent == whole);
     drop(reader);
-    check(folder.path(), state, 2100).await;
+    check(dir.path(), state, 2100).await;
 }
 
 /// The test drops the future of the defragmentation after each possible number of polls. The state must stay complete,
 /// in either the old file or the new one.
 #[tokio::test]
 async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let coarse = DefragmentLimits {
         tuning: DefragmentTuning { piece_bytes: 1 << 20, ..FAST.tuning },
         ..FAST
@@ -435,13 +435,13 @@ async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
         state.flush().await.unwrap();
     }
     assert!(upto > 2050, "there are too few steps: {upto}");
-    check(folder.path(), state, upto).await;
+    check(dir.path(), state, upto).await;
 }
 
 /// The next start opens the old tables and ignores the unfinished copy.
 #[tokio::test]
 async fn the_old_tables_stay_in_use_if_the_member_stops_during_defragmentation() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let (view, recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
     let source = view.store();
     let copied = state.copy(view, &source, &FAST).await.unwrap();
@@ -449,8 +449,8 @@ async fn the_old_tables_stay_in_use_if_the_member_stops_during_defragmentation()
     let refused = state.put_in_place(source.clone(), copied).await;
     assert!(matches!(refused, Err(DefragmentError::Ended)));
     drop((recording, source, state));
-    let generations = Generations::open(folder.path()).unwrap();
-    assert_eq!(generations.current(), folder.path().join("state-000001"));
+    let generations = Generations::open(dir.path()).unwrap();
+    assert_eq!(generations.current(), dir.path().join("state-000001"));
 }
 
 #[test]
@@ -516,7 +516,7 @@ fn the_pause_between_defragmentations_doubles_after_each_failure() {
 /// The test deletes every second key, so that all pages are half empty but no page is free.
 #[tokio::test]
 async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     let keys = 4000;
     let put = |n: u64| Command::Txn(TxnOp::single(Op::put(format!("k{n:06}"), vec![7; 200]).0));
     let mut commands: Vec<_> = (0..keys).map(put).collect();
@@ -554,12 +554,12 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
 /// which stops the member only if the other voters are a majority.
 #[tokio::test]
 async fn damaged_rows_abort_the_defragmentation_but_do_not_stop_the_member() {
-    let (folder, state) = with_free_pages().await;
+    let (dir, state) = with_free_pages().await;
     let value = vec![0xA7; 20_000];
     let put = Op::put("marked", Bytes::from(value.clone()));
     state.apply_for_test(&[op_entry(2000, put)]);
     state.flush().await.unwrap();
-    damage(folder.path(), &value[..64]);
+    damage(dir.path(), &value[..64]);
     let error = state.defragment(&FAST).await.unwrap_err();
     assert!(matches!(error, DefragmentError::Differs(_)), "{error}");
     state.check().unwrap();

@@ -25,7 +25,7 @@ use super::{QUEUE_UNITS, State};
 use crate::api::Applied;
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::lmdb::{FolderLock, Inbox};
+use crate::lmdb::{DirectoryLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
 use crate::raft::{ApplyResult, Types};
@@ -82,8 +82,8 @@ pub(super) type SwitchReply = oneshot::Sender<Result<(), DefragmentError>>;
 pub(super) enum FlushJob {
     Flush(Arc<State>, Box<mvcc::Flush>, u64),
     Run(Arc<State>, StateCallback),
-    /// Releases the lock of the data folder after the last write to it.
-    Free(Arc<FolderLock>),
+    /// Releases the lock of the data directory after the last write to it.
+    Free(Arc<DirectoryLock>),
 }
 
 /// A callback that runs on the apply thread or on the flush thread.

@@ -10,11 +10,11 @@ use crate::raft::state::tests::{empty_state, entry_of, op_entry, submit_entries}
 use crate::types::Op;
 use std::time::Duration;
 
-/// Opens an empty state in a new folder, and the watch streams for one caller.
+/// Opens an empty state in a new directory, and the watch streams for one caller.
 fn open() -> (tempfile::TempDir, Arc<State>, WatchStreams) {
-    let (folder, state) = empty_state();
+    let (dir, state) = empty_state();
     let watch_streams = state.watch_streams();
-    (folder, state, watch_streams)
+    (dir, state, watch_streams)
 }
 
 /// Commits one put for each index, each in its own batch.
@@ -76,7 +76,7 @@ const LONG: Duration = Duration::from_secs(60);
 #[test]
 fn no_event_is_lost_or_repeated_under_concurrent_commits() {
     let commits = if std::env::var_os("THOROUGH").is_some() { 20_000 } else { 5000 };
-    let (_folder, state) = empty_state();
+    let (_dir, state) = empty_state();
     let follower = std::thread::spawn({
         let state = Arc::clone(&state);
         move || {
@@ -104,7 +104,7 @@ fn no_event_is_lost_or_repeated_under_concurrent_commits() {
 /// The member limits the memory that one caller's key ranges use. Removing a cursor frees its share of the limit.
 #[tokio::test]
 async fn adding_cursors_beyond_the_memory_limit_for_key_ranges_is_refused() {
-    let (_folder, _state, watch_streams) = open();
+    let (_dir, _state, watch_streams) = open();
     let long = |number: u64| (CursorId(number), cursor(KeyRange::prefix([7; 1000]), 2));
     let few = |first: u64| (first..first + 500).map(long).collect();
     let (number, ..) = taken(watch_streams.follow(step(0, few(1), NOW)).await.unwrap());
@@ -120,7 +120,7 @@ async fn adding_cursors_beyond_the_memory_limit_for_key_ranges_is_refused() {
 /// A watch reads the state in memory, and does not wait for a flush.
 #[tokio::test]
 async fn a_cursor_receives_events_before_the_state_is_flushed() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     state.flush().await.unwrap();
     let added = vec![(CursorId(1), cursor(KeyRange::prefix("k"), 2))];
     let mut step = Box::pin(watch_streams.follow(step(0, added, LONG)));
@@ -149,7 +149,7 @@ async fn a_cursor_receives_events_before_the_state_is_flushed() {
 
 #[tokio::test]
 async fn a_lost_answer_is_sent_again_when_the_caller_retries() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     commit(&state, 0..3, |_| "k".into());
     assert_eq!(begin_watching(&watch_streams, "k").await, (1, 4, vec![2, 3, 4]));
     commit(&state, 3..5, |_| "k".into());
@@ -170,7 +170,7 @@ async fn a_lost_answer_is_sent_again_when_the_caller_retries() {
 /// refuse `late`. If it sent a new answer 2 with more events, the caller would never see those events.
 #[tokio::test]
 async fn an_outdated_call_is_refused_and_does_not_replace_a_received_answer() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     assert_eq!(begin_watching(&watch_streams, "k").await, (1, 1, vec![]));
     let late = step(1, vec![], LONG);
     commit(&state, 0..1, |_| "k".into());
@@ -184,7 +184,7 @@ async fn an_outdated_call_is_refused_and_does_not_replace_a_received_answer() {
 /// replaced by the cursors in that call.
 #[tokio::test]
 async fn an_outdated_first_call_does_not_reset_the_cursors_of_the_stream() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     let late = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
     let first = step(0, vec![(CursorId(2), cursor("k", 2))], NOW);
     assert_eq!(taken(watch_streams.follow(first).await.unwrap()), (1, 1, vec![]));
@@ -198,7 +198,7 @@ async fn an_outdated_first_call_does_not_reset_the_cursors_of_the_stream() {
 /// A wake-up reaches only one waiting call of a stream. An outdated call must pass the wake-up on to the newer call.
 #[tokio::test]
 async fn an_outdated_call_that_is_woken_wakes_the_current_call() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     begin_watching(&watch_streams, "k").await;
     let mut old = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
     let moment = Duration::from_millis(1);
@@ -216,7 +216,7 @@ async fn an_outdated_call_that_is_woken_wakes_the_current_call() {
 /// such abandoned streams.
 #[tokio::test]
 async fn abandoned_streams_are_removed_when_a_caller_opens_new_ones() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     for stream in 0..1000 {
         let mut follow = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
         follow.stream = stream;
@@ -239,7 +239,7 @@ async fn abandoned_streams_are_removed_when_a_caller_opens_new_ones() {
 #[tokio::test]
 async fn cursors_woken_by_one_commit_are_read_in_batches_and_all_get_the_event() {
     const CURSORS: u64 = 3 * CURSORS_AT_ONCE as u64;
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     commit(&state, 0..1, |_| "k".into());
     let added = (0..CURSORS).map(|id| (CursorId(id), cursor("k", 3))).collect();
     let (mut after, ..) = taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
@@ -270,7 +270,7 @@ async fn cursors_woken_by_one_commit_are_read_in_batches_and_all_get_the_event()
 
 #[tokio::test]
 async fn a_cursor_without_events_advances_and_so_survives_a_compaction() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     begin_watching(&watch_streams, "quiet").await;
     commit(&state, 0..10, |_| "loud".into());
     state.apply_for_test(&[entry_of(10, Command::Compact(Revision::from(8)))]);
@@ -283,7 +283,7 @@ async fn a_cursor_without_events_advances_and_so_survives_a_compaction() {
 
 #[tokio::test]
 async fn cursors_on_every_kind_of_range_get_events_and_are_removed_with_their_stream() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     let ranges = [
         KeyRange::key("b"),
         KeyRange::prefix("b"),
@@ -307,7 +307,7 @@ async fn cursors_on_every_kind_of_range_get_events_and_are_removed_with_their_st
 #[tokio::test]
 async fn reading_a_long_history_yields_to_other_tasks() {
     const CURSORS: u64 = 2000;
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     commit(&state, 0..2000, |_| "busy".into());
     let quiet = |id| cursor(KeyRange::prefix(format!("quiet/{id:04}")), 2);
     let added = (0..CURSORS).map(|id| (CursorId(id), quiet(id))).collect();
@@ -335,7 +335,7 @@ async fn reading_a_long_history_yields_to_other_tasks() {
 
 #[tokio::test]
 async fn a_shutdown_fails_waiting_and_new_watch_calls_with_closed() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     begin_watching(&watch_streams, "k").await;
     let mut waiting = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
     let moment = Duration::from_millis(1);
@@ -351,7 +351,7 @@ async fn a_shutdown_fails_waiting_and_new_watch_calls_with_closed() {
 /// member. Each caller first receives the events that it has not read yet.
 #[tokio::test]
 async fn a_failed_member_delivers_the_remaining_events_and_then_returns_its_error() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     commit(&state, 1..4, |_| "k".to_owned());
     let added = vec![(CursorId(1), cursor(KeyRange::key("other"), 5))];
     let (number, ..) = taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
@@ -377,7 +377,7 @@ async fn a_failed_member_delivers_the_remaining_events_and_then_returns_its_erro
 /// ended cursor. If these updates exceed an answer's size limit, they must be spread over several answers.
 #[tokio::test]
 async fn reports_of_ended_cursors_count_towards_the_size_limit_of_an_answer() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     commit(&state, 0..10, |_| "k".into());
     state.apply_for_test(&[entry_of(10, Command::Compact(Revision::from(8)))]);
     let added = (0..100).map(|id| (CursorId(id), cursor("k", 2))).collect();
@@ -399,7 +399,7 @@ async fn reports_of_ended_cursors_count_towards_the_size_limit_of_an_answer() {
 
 #[tokio::test]
 async fn an_answer_at_its_size_limit_reports_no_progress_past_unread_events() {
-    let (_folder, state, watch_streams) = open();
+    let (_dir, state, watch_streams) = open();
     commit(&state, 0..100, |index| format!("k{}", index % 2));
     let added =
         (0..2).map(|id| (CursorId(id), cursor(KeyRange::key(format!("k{id}")), 2))).collect();
@@ -438,7 +438,7 @@ async fn push_three_steps(state: &Arc<State>, streams: &WatchStreams) {
 #[tokio::test]
 async fn the_next_call_gets_exactly_the_events_of_the_pushes_that_were_missed() {
     for received in 1..=4 {
-        let (_folder, state, streams) = open();
+        let (_dir, state, streams) = open();
         push_three_steps(&state, &streams).await;
         let missed = (received + 1..=4).collect();
         assert_eq!(next_answer(&streams, received, NOW).await, (received + 1, 4, missed));
@@ -447,7 +447,7 @@ async fn the_next_call_gets_exactly_the_events_of_the_pushes_that_were_missed() 
 
 #[tokio::test]
 async fn missed_pushes_are_undone_while_their_call_reads_on_another_thread() {
-    let (_folder, state, streams) = open();
+    let (_dir, state, streams) = open();
     push_three_steps(&state, &streams).await;
     commit(&state, 3..4, |_| "k".into());
     let stream = streams.streams.lock().unwrap()[&1].1.clone();
@@ -460,7 +460,7 @@ async fn missed_pushes_are_undone_while_their_call_reads_on_another_thread() {
 
 #[tokio::test]
 async fn a_stale_member_pushes_nothing() {
-    let (_folder, state, streams) = open();
+    let (_dir, state, streams) = open();
     begin_watching(&streams, "k").await;
     commit(&state, 0..1, |_| "k".into());
     state.watches.set_stale(true);

@@ -32,7 +32,7 @@ fn a_member_that_was_removed_before_its_start_joins_like_a_new_replica() {
 }
 
 #[test]
-fn a_foreign_folder_serves_nothing_and_is_set_aside_before_a_claim() {
+fn a_foreign_directory_serves_nothing_and_is_set_aside_before_a_claim() {
     let closed = AnchorRecord { phase: RecordPhase::Closed, ..record(1) };
     let mut replica = Transcript::anchored(leader(1).of(OTHER), closed);
     let unread = replica.record.take();
@@ -44,7 +44,7 @@ fn a_foreign_folder_serves_nothing_and_is_set_aside_before_a_claim() {
 }
 
 #[test]
-fn without_a_record_the_saved_state_decides_whether_a_folder_counts() {
+fn without_a_record_the_saved_state_decides_whether_a_directory_counts() {
     let blank = AnchorRecord { permit_ms: 30_000, ..AnchorRecord::default() };
     let mut replica = Transcript::anchored(leader(1).of(OTHER), blank);
     replica.at(0, [], "wait for Anchor");
@@ -70,7 +70,7 @@ fn peers_do_not_start_with_the_anchor_of_another_group() {
 }
 
 #[test]
-fn a_leader_on_a_reverted_folder_makes_way_for_a_successor() {
+fn a_leader_on_a_reverted_directory_makes_way_for_a_successor() {
     let mut replica = Transcript::anchored(leader(1), record(1));
     replica.at(0, [], "wait for Anchor");
     replica.rules().missing_data = Some(MissingData::Revisions);

@@ -164,8 +164,8 @@ fn without_consent_refused_connections_release_no_rollout() {
     let mut replica = Transcript::of(vacant(1));
     replica.checks_ports(0, vacant(3), Refuses, "no proof");
     replica.checks_ports(600, vacant(3), Refuses, "no proof");
-    // Only the folders of a group that has had this replica are known to be durable.
-    replica.is_folder_durable = true;
+    // Only the directories of a group that has had this replica are known to be durable.
+    replica.is_directory_durable = true;
     replica.checks_ports(1200, vacant(3), Refuses, "no proof");
     assert_eq!(replica.rollout, Holds);
 }

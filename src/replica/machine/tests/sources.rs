@@ -6,7 +6,7 @@ use crate::anchor::rules::ClaimReason;
 use crate::api::founding::EarlierRevisions;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Reason};
-use crate::raft::folders::retire::Disposal;
+use crate::raft::directories::retire::Disposal;
 use crate::replica::machine::founding::FirstState;
 use crate::replica::machine::observed::ServedBy;
 use crate::replica::machine::steps::Claim;
@@ -49,7 +49,7 @@ fn one_voter_of_two_founds_only_from_a_log_that_has_every_write() {
 }
 
 #[test]
-fn a_restored_folder_counts_only_if_the_anchor_has_no_data() {
+fn a_restored_directory_counts_only_if_the_anchor_has_no_data() {
     let claim = claim(ClaimReason::Expired, AnchorRecord::default());
     let own = Transcript::of(client(1)).observe(&Probe::default()).own;
     let state = |saved_state, restored| {

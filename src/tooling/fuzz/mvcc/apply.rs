@@ -16,9 +16,9 @@ use std::path::Path;
 const ENTRIES_MAX: usize = 256;
 
 /// Builds a log of commands from the input, applies it to an empty state, and verifies the resulting state.
-pub(crate) fn apply(folder: &Path, input: &[u8]) {
+pub(crate) fn apply(dir: &Path, input: &[u8]) {
     let Some((how, bytes)) = input.split_first() else { return };
-    let mut log = Log { store: open(&emptied(folder)), index: 0 };
+    let mut log = Log { store: open(&emptied(dir)), index: 0 };
     if how & 1 == 1 {
         log.play(&mut Tape::new(bytes));
     } else {

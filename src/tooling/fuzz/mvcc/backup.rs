@@ -16,12 +16,12 @@ use std::path::Path;
 
 /// Verifies and restores the input as a backup file. The first input byte selects whether to correct the backup's
 /// checksums first, and into how many pieces to split the backup.
-pub(crate) fn backup(folder: &Path, input: &[u8]) {
+pub(crate) fn backup(dir: &Path, input: &[u8]) {
     let Some((how, bytes)) = input.split_first() else { return };
     let bytes = if how & 1 == 1 { repaired_backup(bytes) } else { bytes.to_vec() };
     let cut = (bytes.len() / (1 + usize::from(how >> 1) % 8)).max(1);
     let inspected = inspect(&bytes, cut);
-    match restore(folder, &bytes, cut) {
+    match restore(dir, &bytes, cut) {
         Ok(store) => {
             let info = inspected.expect("what can be restored was looked at");
             assert_eq!(info.bytes, bytes.len() as u64);
@@ -46,8 +46,8 @@ fn inspect(bytes: &[u8], cut: usize) -> Result<crate::types::BackupInfo, Fault> 
     inspected
 }
 
-fn restore(folder: &Path, bytes: &[u8], cut: usize) -> Result<Store, Fault> {
-    let mut restorer = Restorer::new_with(&emptied(folder), MAP_BYTES, 1000, Sync::Never)?;
+fn restore(dir: &Path, bytes: &[u8], cut: usize) -> Result<Store, Fault> {
+    let mut restorer = Restorer::new_with(&emptied(dir), MAP_BYTES, 1000, Sync::Never)?;
     bytes.chunks(cut).try_for_each(|piece| restorer.push(piece))?;
     restorer.finish().map(|(store, _)| store)
 }

@@ -26,12 +26,12 @@ const PAGE_HEAD_BYTES: usize = 160;
 const PATCHES_MAX: usize = 32;
 
 /// Damages a valid LMDB file with the patches in the input, and then opens, reads and writes the file.
-pub(crate) fn lmdb_file(folder: &Path, input: &[u8]) {
+pub(crate) fn lmdb_file(dir: &Path, input: &[u8]) {
     let Some((which, patches)) = input.split_first() else { return };
-    let images = images(folder);
+    let images = images(dir);
     let file = patched(&images[usize::from(*which) % images.len()], patches);
-    let state = emptied(folder);
-    fs::create_dir_all(&state).expect("the folder can be made");
+    let state = emptied(dir);
+    fs::create_dir_all(&state).expect("the directory can be made");
     fs::write(state.join("data.mdb"), file).expect("the file can be written");
     let Ok(store) = Store::open_with(&state, MAP_BYTES, Sync::Never) else { return };
     let was_written = use_it(&store);
@@ -109,13 +109,13 @@ fn patched(image: &[u8], patches: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the two valid LMDB files to patch: a small file, and a file with branch pages, long values and free lists.
-fn images(folder: &Path) -> &'static [Vec<u8>; 2] {
+fn images(dir: &Path) -> &'static [Vec<u8>; 2] {
     static IMAGES: OnceLock<[Vec<u8>; 2]> = OnceLock::new();
-    IMAGES.get_or_init(|| [image(folder, 3), image(folder, 24)])
+    IMAGES.get_or_init(|| [image(dir, 3), image(dir, 24)])
 }
 
-fn image(folder: &Path, keys: u64) -> Vec<u8> {
-    let state = emptied(folder);
+fn image(dir: &Path, keys: u64) -> Vec<u8> {
+    let state = emptied(dir);
     let store = open(&state);
     let mut index = 0;
     let mut apply = |body: EntryBody| {

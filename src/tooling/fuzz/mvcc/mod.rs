@@ -9,7 +9,7 @@
 //! lmdb_file   base file: u8 ++ patches, each: how: u8 ++ offset: u24 ++ bytes               a damaged file
 //! ```
 //!
-//! The targets that need a disk share one folder, and delete the previous run's state first.
+//! The targets that need a disk share one directory, and delete the previous run's state first.
 
 mod apply;
 mod backup;
@@ -37,9 +37,9 @@ use std::time::Duration;
 /// The size of LMDB's memory map for a state. No input needs more.
 const MAP_BYTES: usize = 64 << 20;
 
-/// Deletes the LMDB files of the previous run, and returns the folder for a new state.
-fn emptied(folder: &Path) -> PathBuf {
-    let state = folder.join("state");
+/// Deletes the LMDB files of the previous run, and returns the directory for a new state.
+fn emptied(dir: &Path) -> PathBuf {
+    let state = dir.join("state");
     for file in ["data.mdb", "lock.mdb"] {
         let removed = fs::remove_file(state.join(file));
         let is_gone = removed.is_ok() || !state.join(file).exists();
@@ -48,15 +48,15 @@ fn emptied(folder: &Path) -> PathBuf {
     state
 }
 
-fn open(folder: &Path) -> Store {
-    Store::open_with(folder, MAP_BYTES, Sync::Never).expect("an empty folder takes a state")
+fn open(dir: &Path) -> Store {
+    Store::open_with(dir, MAP_BYTES, Sync::Never).expect("an empty directory takes a state")
 }
 
 fn view(store: &Store) -> View {
     store.view().expect("a view can be opened")
 }
 
-/// Closes a state, so that its folder can be used again.
+/// Closes a state, so that its directory can be used again.
 fn close(store: Store) {
     assert!(store.close(Duration::from_secs(10)), "something keeps the state open");
 }

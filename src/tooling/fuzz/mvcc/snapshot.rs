@@ -20,17 +20,17 @@ use std::path::Path;
 
 /// Loads the input as a snapshot stream. The first input byte selects whether to correct the stream's checksums first,
 /// and into how many pieces to split the stream.
-pub(crate) fn snapshot(folder: &Path, input: &[u8]) {
+pub(crate) fn snapshot(dir: &Path, input: &[u8]) {
     let Some((how, stream)) = input.split_first() else { return };
     let stream = if how & 1 == 1 { repaired(stream) } else { stream.to_vec() };
     // Split the stream into only a few pieces, because loading each piece takes one LMDB transaction.
     let cut = (stream.len() / (1 + usize::from(how >> 1) % 8)).max(1);
-    match load(folder, &stream, cut) {
+    match load(dir, &stream, cut) {
         Ok(store) => {
             check(&store);
             let again = read(view(&store));
             close(store);
-            let loaded = load(folder, &again, again.len()).expect("what was streamed is taken");
+            let loaded = load(dir, &again, again.len()).expect("what was streamed is taken");
             assert!(read(view(&loaded)) == again, "a state streams the same again");
             apply_more(&loaded);
             close(loaded);
@@ -40,9 +40,9 @@ pub(crate) fn snapshot(folder: &Path, input: &[u8]) {
     }
 }
 
-fn load(folder: &Path, stream: &[u8], cut: usize) -> Result<Store, LoadError> {
-    let folder = emptied(folder);
-    let mut loader = SnapshotLoader::new_with(&folder, MAP_BYTES, Sync::Never)?;
+fn load(dir: &Path, stream: &[u8], cut: usize) -> Result<Store, LoadError> {
+    let dir = emptied(dir);
+    let mut loader = SnapshotLoader::new_with(&dir, MAP_BYTES, Sync::Never)?;
     for piece in stream.chunks(cut.max(1)) {
         loader.push(&Bytes::copy_from_slice(piece))?;
         loader.load()?;

@@ -197,8 +197,8 @@ fn encodings(key: &KeyPair) -> Vec<PrivateKeyDer<'static>> {
 
 /// Reads an RSA key in PEM from a file, because `ring` cannot generate RSA keys.
 fn rsa() -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/keys");
-    std::fs::read_to_string(folder.join("rsa.key")).unwrap()
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/keys");
+    std::fs::read_to_string(dir.join("rsa.key")).unwrap()
 }
 
 /// Members of an earlier version use rustls' provider, and may be in the same group.

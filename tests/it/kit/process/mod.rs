@@ -71,9 +71,9 @@ struct Lines {
     leases: Mutex<Option<usize>>,
 }
 
-/// A group of processes with their folders.
+/// A group of processes with their directories.
 pub(crate) struct Group {
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) dir: tempfile::TempDir,
     pub(crate) addresses: Vec<String>,
     pub(crate) snapshot_every: u64,
     /// Whether members defragment their files as soon as a little space is free. Only in a member with a hook.
@@ -86,10 +86,10 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Creates folders and addresses for the members, and starts none of them.
+    /// Creates directories and addresses for the members, and starts none of them.
     pub(crate) fn new(count: usize) -> Self {
         Self {
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
             addresses: super::addresses(count),
             snapshot_every: 500,
             shrinks_early: false,
@@ -107,7 +107,7 @@ impl Group {
     }
 
     pub(crate) fn data(&self, member: usize) -> PathBuf {
-        self.folder.path().join(format!("node-{member}"))
+        self.dir.path().join(format!("node-{member}"))
     }
 
     /// Starts a member's process.

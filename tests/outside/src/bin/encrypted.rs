@@ -1,6 +1,6 @@
-//! `encrypted <data folder>` forms a group of one, and uses it over an encrypted connection.
+//! `encrypted <data dir>` forms a group of one, and uses it over an encrypted connection.
 //!
-//! The folder `tls` has certificates of an authority, a member and a client, and no key of the authority. They are
+//! The directory `tls` has certificates of an authority, a member and a client, and no key of the authority. They are
 //! valid until the year 4096.
 
 use quorate::{Client, Node, Result, Tls};
@@ -8,8 +8,8 @@ use std::path::Path;
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let folder = std::env::args_os().nth(1).expect("the first argument is the data folder");
-    let node = Node::builder(folder).listen("127.0.0.1:0").tls(tls("member")).solo().await?;
+    let dir = std::env::args_os().nth(1).expect("the first argument is the data directory");
+    let node = Node::builder(dir).listen("127.0.0.1:0").tls(tls("member")).solo().await?;
     let address = node.local_address().expect("it listens").to_string();
     let client = Client::builder().endpoints([address]).tls(tls("client")).connect().await?;
     quorate_outside::use_group(&client).await?;
@@ -17,7 +17,7 @@ async fn main() -> Result<()> {
 }
 
 fn tls(name: &str) -> Tls {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tls");
-    let file = |ending| folder.join(format!("{name}.{ending}"));
-    Tls::new(folder.join("ca.pem")).identity(file("pem"), file("key"))
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tls");
+    let file = |ending| dir.join(format!("{name}.{ending}"));
+    Tls::new(dir.join("ca.pem")).identity(file("pem"), file("key"))
 }

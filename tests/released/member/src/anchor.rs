@@ -7,14 +7,14 @@ use std::io;
 use std::path::PathBuf;
 
 /// Takes the whole state at each save, as Kubernetes does.
-pub(crate) struct FolderAnchor(pub(crate) PathBuf);
+pub(crate) struct DirectoryAnchor(pub(crate) PathBuf);
 
 /// Also has changes and a timeline, as PostgreSQL does. Each change is a file in `changes`.
 ///
 /// An append is atomic only for readers. So a process that uses it must not be killed in a save.
-pub(crate) struct AppendingAnchor(pub(crate) FolderAnchor);
+pub(crate) struct AppendingAnchor(pub(crate) DirectoryAnchor);
 
-impl FolderAnchor {
+impl DirectoryAnchor {
     fn path(&self, slot: AnchorSlot) -> PathBuf {
         self.0.join(format!("{slot:?}"))
     }
@@ -39,7 +39,7 @@ impl FolderAnchor {
     }
 }
 
-impl Anchor for FolderAnchor {
+impl Anchor for DirectoryAnchor {
     fn read(&self, slot: AnchorSlot) -> AnchorFuture<'_, Option<StoredObject>> {
         Box::pin(async move { Ok(self.load(slot)?.1) })
     }

@@ -2,7 +2,7 @@
 //!
 //! The program that makes the data and the test that opens it share this file.
 
-use super::anchor::{AppendingAnchor, FolderAnchor};
+use super::anchor::{AppendingAnchor, DirectoryAnchor};
 use super::data::ADDRESSES;
 use super::replica_data::ReplicaNotes;
 use quorate::{Autopilot, Client, FencingToken, Node, NodeBuilder, Replica, Result, Revision};
@@ -40,7 +40,7 @@ pub(crate) struct AnchorNotes {
     pub(crate) last_token: FencingToken,
 }
 
-/// Starts a replica whose anchor and folder are in `store`.
+/// Starts a replica whose anchor and directory are in `store`.
 pub(crate) async fn start_anchored(store: &Path, permit: Duration) -> Result<Replica> {
     start_on_anchor(store, permit, Node::builder(store.join("replica")).listen(ADDRESSES[0])).await
 }
@@ -51,7 +51,7 @@ pub(crate) async fn start_on_anchor(
     permit: Duration,
     builder: NodeBuilder,
 ) -> Result<Replica> {
-    let anchor = FolderAnchor(store.to_owned());
+    let anchor = DirectoryAnchor(store.to_owned());
     let autopilot = match store.file_name().and_then(|name| name.to_str()) {
         Some(WITH_CHANGES) => Autopilot::anchor(AppendingAnchor(anchor)),
         Some(SEALED) => Autopilot::anchor(AppendingAnchor(anchor)).anchor_key(KEY),

@@ -4,9 +4,9 @@
 //! app SHARED NAME   obeys the orders of rollout.rs, and leads as recipes.rs describes
 //! ```
 //!
-//! `QUORATE_ANCHOR` names a folder.
+//! `QUORATE_ANCHOR` names a directory.
 
-use crate::anchor::FolderAnchor;
+use crate::anchor::DirectoryAnchor;
 use crate::recipes::{Leading, TTL};
 use crate::rollout::serve;
 use quorate::App;
@@ -26,7 +26,7 @@ struct Candidate {
 pub(crate) async fn run(shared: &Path, name: &str) -> Result<(), Box<dyn Error>> {
     let candidate = Candidate { shared: shared.to_owned(), name: name.to_owned() };
     let builder = App::from_env("rolled")?.time_to_live(TTL);
-    let builder = builder.anchors(|folder, _| Ok(Arc::new(FolderAnchor(folder.into()))));
+    let builder = builder.anchors(|dir, _| Ok(Arc::new(DirectoryAnchor(dir.into()))));
     let running = builder.run(async |app| {
         app.spawn_leader("boss", candidate, lead);
         // A rolling update waits for this probe.

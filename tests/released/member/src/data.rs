@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The addresses of the group of three. Its folders name them, so they are the same for every version.
+/// The addresses of the group of three. Its directories name them, so they are the same for every version.
 pub(crate) const ADDRESSES: [&str; 3] = ["127.0.0.1:7811", "127.0.0.1:7812", "127.0.0.1:7813"];
 
 /// A key that tests write after they have read the data. It does not belong to the contents.
@@ -87,18 +87,18 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Starts the group of one in its folder.
-pub(crate) async fn start_solo(folder: &Path) -> Result<Node> {
-    Node::builder(folder.join("solo")).keep_all_history().solo().await
+/// Starts the group of one in its directory.
+pub(crate) async fn start_solo(dir: &Path) -> Result<Node> {
+    Node::builder(dir.join("solo")).keep_all_history().solo().await
 }
 
-/// Starts the group of one whose log is in a folder of its own.
-pub(crate) async fn start_with_log_dir(folder: &Path) -> Result<Node> {
-    let builder = Node::builder(folder.join("log-dir/data")).log_dir(folder.join("log-dir/log"));
+/// Starts the group of one whose log is in a directory of its own.
+pub(crate) async fn start_with_log_dir(dir: &Path) -> Result<Node> {
+    let builder = Node::builder(dir.join("log-dir/data")).log_dir(dir.join("log-dir/log"));
     builder.keep_all_history().solo().await
 }
 
-/// The member at `position` of the group of three in the folder `group`.
+/// The member at `position` of the group of three in the directory `group`.
 pub(crate) fn member_of(group: &Path, position: usize) -> NodeBuilder {
     let builder = Node::builder(group.join((position + 1).to_string()));
     builder.listen(ADDRESSES[position]).keep_all_history()

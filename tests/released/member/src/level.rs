@@ -22,8 +22,8 @@ pub(crate) async fn risen(node: &Node) -> u16 {
 }
 
 /// Prints the newest level of this version.
-pub(crate) async fn say_newest(folder: &str) -> Result<(), Box<dyn Error>> {
-    let node = Node::builder(folder).solo().await?;
+pub(crate) async fn say_newest(dir: &str) -> Result<(), Box<dyn Error>> {
+    let node = Node::builder(dir).solo().await?;
     say(&risen(&node).await.to_string());
     Ok(node.shutdown().await?)
 }

@@ -2,19 +2,19 @@
 //! release, so its arguments and lines have to stay as they are.
 //!
 //! ```text
-//! member NAME SEEN FOLDER ADDRESS OTHERS…   a member, which writes and watches through its own node
-//! replica NAME SEEN FOLDER ADDRESS OTHERS…  the same as a replica
+//! member NAME SEEN DIR ADDRESS OTHERS…      a member, which writes and watches through its own node
+//! replica NAME SEEN DIR ADDRESS OTHERS…     the same as a replica
 //! client NAME SEEN ADDRESSES…               a remote client, which does the same
-//! write FOLDER                              makes the data that later versions have to open
-//! write-replicas FOLDER                     adds the data of replicas, users and recipes
-//! write-anchors FOLDER                      adds the records and backups of anchors
-//! write-changes FOLDER                      adds an anchor with changes
-//! write-sealed FOLDER                       adds an encrypted anchor with changes
-//! write-raised FOLDER                       adds a group that has stopped during a rise of its level
-//! write-recovered FOLDER                    adds a backup of format 2
-//! write-typed FOLDER                        adds edited values and a paused task
+//! write DIR                                 makes the data that later versions have to open
+//! write-replicas DIR                        adds the data of replicas, users and recipes
+//! write-anchors DIR                         adds the records and backups of anchors
+//! write-changes DIR                         adds an anchor with changes
+//! write-sealed DIR                          adds an encrypted anchor with changes
+//! write-raised DIR                          adds a group that has stopped during a rise of its level
+//! write-recovered DIR                       adds a backup of format 2
+//! write-typed DIR                           adds edited values and a paused task
 //! forms                                     prints the serialized forms of the public types
-//! level FOLDER                              prints the newest format level of this version
+//! level DIR                                 prints the newest format level of this version
 //! rolled …, outside …                       the processes of a rolling update: see rollout.rs
 //! app …                                     the same with an `App`: see app.rs
 //! secure …, limited …                       a member and a client with certificates: see permissions.rs
@@ -66,42 +66,40 @@ async fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let done = match arguments[..] {
-        ["member", name, seen, folder, address, ..] => {
-            run_member(name, seen, folder, address, &arguments[4..]).await
+        ["member", name, seen, dir, address, ..] => {
+            run_member(name, seen, dir, address, &arguments[4..]).await
         }
-        ["replica", name, seen, folder, address, ..] => {
-            run_replica(name, seen, folder, address, &arguments[4..]).await
+        ["replica", name, seen, dir, address, ..] => {
+            run_replica(name, seen, dir, address, &arguments[4..]).await
         }
         ["client", name, seen, ..] => run_client(name, seen, &arguments[3..]).await,
-        ["secure", tls, folder, address, ..] => {
-            permissions::run_member(tls, folder, address, &arguments[3..]).await
+        ["secure", tls, dir, address, ..] => {
+            permissions::run_member(tls, dir, address, &arguments[3..]).await
         }
         ["limited", tls, address] => permissions::run_client(tls, address).await,
-        ["recipes", shared, folder, address, ..] => {
-            recipes::run_member(shared, folder, address, &arguments[3..]).await
+        ["recipes", shared, dir, address, ..] => {
+            recipes::run_member(shared, dir, address, &arguments[3..]).await
         }
-        ["work", _, folder, address, ..] => {
-            work::run_member(folder, address, &arguments[3..]).await
-        }
-        ["write", folder] => write::write(Path::new(folder)).await,
-        ["write-replicas", folder] => write_replicas::write(Path::new(folder)).await,
+        ["work", _, dir, address, ..] => work::run_member(dir, address, &arguments[3..]).await,
+        ["write", dir] => write::write(Path::new(dir)).await,
+        ["write-replicas", dir] => write_replicas::write(Path::new(dir)).await,
         ["rolled", shared, name, address] => {
             rollout::run_replica(Path::new(shared), name, address).await
         }
         ["outside", name, ..] => rollout::run_client(name, &arguments[2..]).await,
-        ["write-anchors", folder] => write_anchors::write(Path::new(folder)).await,
-        ["write-changes", folder] => {
-            write_anchors::write_killed(&Path::new(folder).join(anchor_data::WITH_CHANGES)).await
+        ["write-anchors", dir] => write_anchors::write(Path::new(dir)).await,
+        ["write-changes", dir] => {
+            write_anchors::write_killed(&Path::new(dir).join(anchor_data::WITH_CHANGES)).await
         }
-        ["write-sealed", folder] => {
-            write_anchors::write_killed(&Path::new(folder).join(anchor_data::SEALED)).await
+        ["write-sealed", dir] => {
+            write_anchors::write_killed(&Path::new(dir).join(anchor_data::SEALED)).await
         }
-        ["write-raised", folder] => write_raised::write(Path::new(folder)).await,
-        ["write-recovered", folder] => write_recovered::write(Path::new(folder)).await,
-        ["write-typed", folder] => write_typed::write(Path::new(folder)).await,
+        ["write-raised", dir] => write_raised::write(Path::new(dir)).await,
+        ["write-recovered", dir] => write_recovered::write(Path::new(dir)).await,
+        ["write-typed", dir] => write_typed::write(Path::new(dir)).await,
         ["forms"] => return forms::print_forms(),
         ["app", shared, name] => app::run(Path::new(shared), name).await,
-        ["level", folder] => level::say_newest(folder).await,
+        ["level", dir] => level::say_newest(dir).await,
         _ => panic!("this build has no mode for {arguments:?}"),
     };
     match done {
@@ -124,12 +122,12 @@ fn say(line: &str) {
 async fn run_member(
     name: &str,
     seen: &str,
-    folder: &str,
+    dir: &str,
     address: &str,
     members: &[&str],
 ) -> Result<(), Box<dyn Error>> {
     // The tests count the revisions of a group from 1.
-    let builder = Node::builder(folder).listen(address).revisions_without_clock();
+    let builder = Node::builder(dir).listen(address).revisions_without_clock();
     let builder = if std::env::var_os("HOLD_LEVEL").is_some() {
         builder.hold_format_level()
     } else {
@@ -149,14 +147,14 @@ async fn run_member(
 async fn run_replica(
     name: &str,
     seen: &str,
-    folder: &str,
+    dir: &str,
     address: &str,
     replicas: &[&str],
 ) -> Result<(), Box<dyn Error>> {
     let listed: Vec<String> = replicas.iter().map(ToString::to_string).collect();
     let list = move || std::future::ready(Ok::<_, String>(listed.clone()));
     let autopilot = quorate::Autopilot::from_fn(list, 3).durable_folder();
-    let builder = Node::builder(folder).listen(address).group_name("converted");
+    let builder = Node::builder(dir).listen(address).group_name("converted");
     let replica = builder.autopilot(autopilot).await?;
     replica.ready().await?;
     let client = replica.client();

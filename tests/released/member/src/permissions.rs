@@ -1,13 +1,13 @@
 //! A member and a client with certificates, for the test of permissions.
 //!
 //! ```text
-//! secure TLS FOLDER ADDRESS OTHERS…   out: ready
+//! secure TLS DIR ADDRESS OTHERS…      out: ready
 //!     in: enable USER [CERTIFICATE_NAME]   out: enabled, or refused TEXT
 //!
 //! limited TLS ADDRESS                 out: CALL PLACE MILLISECONDS ok, or CALL PLACE MILLISECONDS TEXT
 //! ```
 //!
-//! `TLS` is the folder of the certificates. `PLACE` is `own` for what the user may use, and `other` for the rest.
+//! `TLS` is the directory of the certificates. `PLACE` is `own` for what the user may use, and `other` for the rest.
 
 use crate::{orders, say};
 use quorate::{Client, Node, Result, Tls};
@@ -18,18 +18,18 @@ use tokio::time::Instant;
 /// A client that takes a denial for an outage repeats its call for this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn identity(folder: &str, name: &str) -> Tls {
-    let file = |ending: &str| format!("{folder}/{name}.{ending}");
-    Tls::new(format!("{folder}/ca.pem")).identity(file("pem"), file("key"))
+fn identity(dir: &str, name: &str) -> Tls {
+    let file = |ending: &str| format!("{dir}/{name}.{ending}");
+    Tls::new(format!("{dir}/ca.pem")).identity(file("pem"), file("key"))
 }
 
 pub async fn run_member(
     tls: &str,
-    folder: &str,
+    dir: &str,
     address: &str,
     members: &[&str],
 ) -> Result<(), Box<dyn Error>> {
-    let builder = Node::builder(folder).listen(address).tls(identity(tls, "member"));
+    let builder = Node::builder(dir).listen(address).tls(identity(tls, "member"));
     let node = builder.form(members.iter().copied()).await?;
     node.ready().await?;
     say("ready");

@@ -1,7 +1,7 @@
 //! A member that stands in an election, and registers and discovers the instances of a service.
 //!
 //! ```text
-//! recipes SHARED FOLDER ADDRESS OTHERS…   out: ready, and then one line for each order
+//! recipes SHARED DIR ADDRESS OTHERS…      out: ready, and then one line for each order
 //!
 //! in: stand NAME PRIORITY, withdraw, eligible BOOL   out: done
 //!     register NAME, leave, serving BOOL                  done
@@ -27,11 +27,11 @@ pub(crate) const TTL: Duration = Duration::from_secs(30);
 
 pub async fn run_member(
     shared: &str,
-    folder: &str,
+    dir: &str,
     address: &str,
     members: &[&str],
 ) -> Result<(), Box<dyn Error>> {
-    let node = Node::builder(folder).listen(address).form(members.iter().copied()).await?;
+    let node = Node::builder(dir).listen(address).form(members.iter().copied()).await?;
     node.ready().await?;
     let client = node.client();
     let session = client.session(TTL).await?;
@@ -102,7 +102,9 @@ impl Leading {
             Err(error) => format!("{name} works beside another leader: {error}\n"),
         };
         let leaders = File::options().create(true).append(true).open(shared.join("leaders"));
-        leaders.and_then(|mut it| it.write_all(line.as_bytes())).expect("the folder is writable");
+        leaders
+            .and_then(|mut it| it.write_all(line.as_bytes()))
+            .expect("the directory is writable");
         Self(leading)
     }
 }

@@ -32,12 +32,12 @@ pub(crate) struct ReplicaNotes {
     pub(crate) slots: [SystemTime; 2],
 }
 
-/// Starts the three replicas in their folders.
-pub(crate) async fn start_replicas(folder: &Path) -> Result<Vec<Replica>> {
+/// Starts the three replicas in their directories.
+pub(crate) async fn start_replicas(dir: &Path) -> Result<Vec<Replica>> {
     let start = |number: usize| {
         let list = || std::future::ready(Ok::<_, String>(ADDRESSES.map(str::to_owned).to_vec()));
         let autopilot = Autopilot::from_fn(list, 3).durable_folder().zone(format!("zone-{number}"));
-        let builder = Node::builder(folder.join(format!("replicas/{}", number + 1)));
+        let builder = Node::builder(dir.join(format!("replicas/{}", number + 1)));
         builder.listen(ADDRESSES[number]).group_name("released").autopilot(autopilot)
     };
     let replicas = Vec::from(<[_; 3]>::from(tokio::try_join!(start(0), start(1), start(2))?));

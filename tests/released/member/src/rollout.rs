@@ -58,7 +58,7 @@ pub(crate) async fn run_replica(shared: &Path, name: &str, address: &str) -> Res
 
 /// The name of a replica says whether it has the list, the anchor, or both.
 fn by_name(name: &str, listed: Autopilot, shared: &Path) -> Autopilot {
-    let anchor = crate::anchor::FolderAnchor(shared.to_owned());
+    let anchor = crate::anchor::DirectoryAnchor(shared.to_owned());
     match name.split('-').next() {
         Some("both") => listed.with_anchor(anchor),
         Some("anchor") => Autopilot::anchor(anchor),

@@ -6,12 +6,8 @@ use quorate::{KeyRange, Node, Session};
 use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};
 
-pub async fn run_member(
-    folder: &str,
-    address: &str,
-    members: &[&str],
-) -> Result<(), Box<dyn Error>> {
-    let node = Node::builder(folder).listen(address).form(members.iter().copied()).await?;
+pub async fn run_member(dir: &str, address: &str, members: &[&str]) -> Result<(), Box<dyn Error>> {
+    let node = Node::builder(dir).listen(address).form(members.iter().copied()).await?;
     node.ready().await?;
     let client = node.client();
     let session = client.session(TTL).await?;

@@ -8,30 +8,30 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// Leaves a group of one that was shut down, a killed one with a log folder, and a killed group of
+/// Leaves a group of one that was shut down, a killed one with a log directory, and a killed group of
 /// three with its backup.
-pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
-    let node = start_solo(folder).await?;
+pub(crate) async fn write(dir: &Path) -> Result<(), Box<dyn Error>> {
+    let node = start_solo(dir).await?;
     level::risen(&node).await;
     fill(&node.client()).await?;
-    note(&node.client(), &folder.join("solo.json")).await?;
+    note(&node.client(), &dir.join("solo.json")).await?;
     node.shutdown().await?;
 
-    let node = start_with_log_dir(folder).await?;
+    let node = start_with_log_dir(dir).await?;
     level::risen(&node).await;
     fill(&node.client()).await?;
-    note(&node.client(), &folder.join("log-dir.json")).await?;
+    note(&node.client(), &dir.join("log-dir.json")).await?;
 
-    let nodes = start_three(|position| member_of(&folder.join("three"), position)).await?;
+    let nodes = start_three(|position| member_of(&dir.join("three"), position)).await?;
     for node in &nodes {
         level::risen(node).await;
     }
     fill(&nodes[0].client()).await?;
     let mut backup = Vec::new();
     nodes[0].backup(&mut backup).await?;
-    fs::write(folder.join("three.backup"), backup)?;
+    fs::write(dir.join("three.backup"), backup)?;
     nodes[1].client().put("late", "written just before the end").await?;
-    note(&nodes[2].client(), &folder.join("three.json")).await?;
+    note(&nodes[2].client(), &dir.join("three.json")).await?;
     // No member is shut down, as if all of them were killed.
     std::process::abort()
 }

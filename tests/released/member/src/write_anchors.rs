@@ -2,7 +2,7 @@
 //!
 //! Passwords and tokens need a build with `--features quorate/auth`.
 
-use crate::anchor::FolderAnchor;
+use crate::anchor::DirectoryAnchor;
 use crate::anchor_data::{
     AnchorNotes, CLOSED, CRASHED, CREATED, FIRST_VALUE, GROUP_NAME, PERMIT, WITH_NOTES, next_token,
     start_anchored,
@@ -19,19 +19,19 @@ use std::{fs, slice};
 /// The leader renews a permit above 30 s as often as one of 30 s, and notes that in the record.
 const LONG_PERMIT: Duration = Duration::from_secs(36);
 
-/// Leaves anchors that were closed, and the anchor and the folder of a replica that was killed.
-pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
-    let closed = folder.join(CLOSED);
+/// Leaves anchors that were closed, and the anchor and the directory of a replica that was killed.
+pub(crate) async fn write(dir: &Path) -> Result<(), Box<dyn Error>> {
+    let closed = dir.join(CLOSED);
     start_filled(&closed, PERMIT).await?.shutdown().await?;
     fs::remove_dir_all(closed.join("replica"))?;
 
-    let with_notes = folder.join(WITH_NOTES);
+    let with_notes = dir.join(WITH_NOTES);
     start_filled(&with_notes, LONG_PERMIT).await?.shutdown().await?;
     fs::remove_dir_all(with_notes.join("replica"))?;
 
-    create(&folder.join(CREATED)).await?;
+    create(&dir.join(CREATED)).await?;
 
-    write_killed(&folder.join(CRASHED)).await
+    write_killed(&dir.join(CRASHED)).await
 }
 
 /// Leaves the anchor and the directory of a replica that was killed. The name of `store` selects
@@ -46,7 +46,7 @@ async fn create(store: &Path) -> Result<(), Box<dyn Error>> {
     let scratch = store.join("draft");
     fs::create_dir_all(&scratch)?;
     let group =
-        StoredGroup::new(FolderAnchor(store.to_owned()), GROUP_NAME).plaintext().permit(PERMIT);
+        StoredGroup::new(DirectoryAnchor(store.to_owned()), GROUP_NAME).plaintext().permit(PERMIT);
     let draft = group.take_over(false).await?.draft(None, &scratch).await?;
     let (key, value) = FIRST_VALUE;
     let written = draft.node().client().put(key, value).await?;

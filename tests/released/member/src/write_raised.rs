@@ -19,8 +19,8 @@ use tokio::time::sleep;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
-pub(crate) async fn write(folder: &Path) -> Result {
-    let group = folder.join("raised");
+pub(crate) async fn write(dir: &Path) -> Result {
+    let group = dir.join("raised");
     // Only the log of a group that begins at revision 1 is enough for a joiner.
     let founder = |position| member_of(&group, position).revisions_without_clock();
     let mut nodes = start_three(|position| founder(position).hold_format_level()).await?;
@@ -34,7 +34,7 @@ pub(crate) async fn write(folder: &Path) -> Result {
 
     // The level rises only while all members answer. So the third one runs again, and then gets
     // its directory back, as if it had stopped before any further entry had reached it.
-    let (third, kept) = (group.join("3"), folder.join("kept"));
+    let (third, kept) = (group.join("3"), dir.join("kept"));
     assert!(Command::new("cp").arg("-a").args([&third, &kept]).status()?.success());
     let mut nodes = start_three(|position| member_of(&group, position)).await?;
     while nodes.iter().any(|node| node.status().format_level <= held) {
@@ -45,7 +45,7 @@ pub(crate) async fn write(folder: &Path) -> Result {
     fs::rename(kept, third)?;
 
     grant(&nodes[0], "after the rise").await?;
-    note(&nodes[0].client(), &folder.join("raised.json")).await?;
+    note(&nodes[0].client(), &dir.join("raised.json")).await?;
     nodes.remove(0).shutdown().await?;
     std::process::abort()
 }

@@ -8,9 +8,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// Leaves the backup of a leader's folder, whose log ends with a write that no follower has.
-pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
-    let scratch = folder.join("recovered");
+/// Leaves the backup of a leader's directory, whose log ends with a write that no follower has.
+pub(crate) async fn write(dir: &Path) -> Result<(), Box<dyn Error>> {
+    let scratch = dir.join("recovered");
     let mut nodes = start_three(|position| member_of(&scratch, position)).await?;
     for node in &nodes {
         level::risen(node).await;
@@ -30,7 +30,7 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let mut backup = Vec::new();
     let data = scratch.join((position + 1).to_string());
     Backup::from_folder(data, None, &mut backup).await?;
-    fs::write(folder.join("recovered.backup"), backup)?;
-    fs::write(folder.join("recovered.json"), serde_json::to_string(&committed)?)?;
+    fs::write(dir.join("recovered.backup"), backup)?;
+    fs::write(dir.join("recovered.json"), serde_json::to_string(&committed)?)?;
     Ok(fs::remove_dir_all(scratch)?)
 }

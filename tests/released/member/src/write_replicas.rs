@@ -1,4 +1,4 @@
-//! Makes the data that exists since format level 3: the folders of replicas, with users, a token,
+//! Makes the data that exists since format level 3: the directories of replicas, with users, a token,
 //! the deadline of a long lease, and the records of recipes.
 //!
 //! Passwords and tokens need a build with `--features quorate/auth`.
@@ -19,18 +19,18 @@ use tokio::time::sleep;
 const LEASE_AGE: Duration = Duration::from_secs(90);
 
 /// Leaves a replica that was shut down, two that were killed, and a backup.
-pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
-    let mut replicas = start_replicas(folder).await?;
+pub(crate) async fn write(dir: &Path) -> Result<(), Box<dyn Error>> {
+    let mut replicas = start_replicas(dir).await?;
     let client = replicas[0].client();
     let mut notes = fill(&replicas, LEASE_AGE).await?;
     let mut backup = Vec::new();
     client.backup(&mut backup).await?;
-    fs::write(folder.join("replicas.backup"), backup)?;
+    fs::write(dir.join("replicas.backup"), backup)?;
     replicas.remove(2).shutdown().await?;
     notes.keys = read_keys(&client).await?.1;
     notes.lease_remaining =
         client.lease_time_to_live(notes.lease).await?.ok_or("no lease")?.remaining;
-    fs::write(folder.join("replicas.json"), serde_json::to_string(&notes)?)?;
+    fs::write(dir.join("replicas.json"), serde_json::to_string(&notes)?)?;
     std::process::abort()
 }
 

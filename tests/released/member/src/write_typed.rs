@@ -14,8 +14,8 @@ struct OlderPlan {
     limit: u32,
 }
 
-pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
-    let node = Node::builder(folder.join("typed")).solo().await?;
+pub(crate) async fn write(dir: &Path) -> Result<(), Box<dyn Error>> {
+    let node = Node::builder(dir.join("typed")).solo().await?;
     edit_with_older_type(&node.client()).await?;
     pause_task(&node.client()).await?;
     Ok(node.shutdown().await?)

@@ -44,7 +44,7 @@ pub enum Stop {
 }
 
 pub struct Group {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     addresses: [String; 3],
     processes: [Process; 5],
     lines: Receiver<(usize, String)>,
@@ -93,16 +93,16 @@ impl Group {
     /// Starts only the members.
     pub fn found() -> Self {
         let (sender, lines) = channel();
-        let (folder, processes) = (tempfile::tempdir().unwrap(), Default::default());
+        let (dir, processes) = (tempfile::tempdir().unwrap(), Default::default());
         let (addresses, history) = (addresses(), Vec::new());
-        let mut group = Self { folder, addresses, processes, lines, sender, history };
+        let mut group = Self { dir, addresses, processes, lines, sender, history };
         group.start_all(MEMBERS, Version::Old);
         group.wait_for_level(*OLD_LEVEL);
         group
     }
 
-    pub fn folder(&self, member: usize) -> PathBuf {
-        self.folder.path().join(NAMES[member])
+    pub fn dir(&self, member: usize) -> PathBuf {
+        self.dir.path().join(NAMES[member])
     }
 
     fn spawn_process(&mut self, number: usize, version: Version) {
@@ -114,7 +114,7 @@ impl Group {
         }
         let is_replica = matches!(version, Version::Replica | Version::OldReplica);
         let mode = if is_replica { "replica" } else { "member" };
-        command.args([mode, NAMES[number], &seen]).arg(self.folder(number));
+        command.args([mode, NAMES[number], &seen]).arg(self.dir(number));
         command.arg(&self.addresses[number]);
         command.args(self.addresses.iter().filter(|it| **it != self.addresses[number]));
         if version == Version::NewThatHolds {

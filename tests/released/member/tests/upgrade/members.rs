@@ -48,14 +48,14 @@ fn no_write_or_event_is_lost_during_an_upgrade() {
     }
 }
 
-/// A member of the old version cannot read the new formats. It must not change the folder before it fails.
+/// A member of the old version cannot read the new formats. It must not change the directory before it fails.
 fn check_refusal(group: &mut Group) {
     group.stop(0, Stop::Shutdown);
-    let before = files(&group.folder(0));
+    let before = files(&group.dir(0));
     let error = group.start_refused(0, Version::Old);
     println!("the old version is refused: {error}");
     assert!(error.contains("version"), "the error does not say what to do: {error}");
-    let after = files(&group.folder(0));
+    let after = files(&group.dir(0));
     let changed: Vec<&PathBuf> =
         before.keys().chain(after.keys()).filter(|it| before.get(*it) != after.get(*it)).collect();
     assert_eq!(changed, Vec::<&PathBuf>::new(), "the old version has changed files");
@@ -88,22 +88,22 @@ fn a_rolling_restart_converts_the_group_into_replicas_that_replace_wiped_members
     for stop in [Stop::Shutdown, Stop::Kill] {
         let steps = [0, 1, 2].map(|member| (member, Version::Replica));
         let mut group = roll("converted into replicas", stop, &steps);
-        // A group that did not replace its voters would lose its majority with the second folder.
+        // A group that did not replace its voters would lose its majority with the second directory.
         for member in 0..3 {
             group.stop(member, stop);
-            std::fs::remove_dir_all(group.folder(member)).unwrap();
+            std::fs::remove_dir_all(group.dir(member)).unwrap();
             group.start_member(member, Version::Replica);
             group.all_write();
         }
-        println!("all folders wiped in turn, {stop:?}: {}", group.summary());
+        println!("all directories wiped in turn, {stop:?}: {}", group.summary());
         group.finish();
     }
 }
 
-/// All files in a folder, with their bytes.
-fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// All files in a directory, with their bytes.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         match path.is_dir() {
             true => files.extend(self::files(&path)),

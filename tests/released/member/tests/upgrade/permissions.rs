@@ -31,8 +31,8 @@ fn check_old_client(address: &str, user: &str) {
 #[test]
 #[ignore = "`make upgrade` runs it"]
 fn an_old_client_is_known_by_its_certificate_and_fails_at_once_when_denied() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut members, addresses) = form([NEW; 3], SECURE, folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (mut members, addresses) = form([NEW; 3], SECURE, dir.path());
     // The certificate has the common name `client`, and the DNS name `client.example.com`.
     for (user, order) in
         [("client", "enable client"), ("billing", "enable billing client.example.com")]
@@ -45,12 +45,12 @@ fn an_old_client_is_known_by_its_certificate_and_fails_at_once_when_denied() {
 #[test]
 #[ignore = "`make upgrade` runs it"]
 fn an_old_member_enforces_the_permissions_that_a_new_one_has_set() {
-    let folder = tempfile::tempdir().unwrap();
-    let ([mut first, _second, last], addresses) = form([NEW, NEW, &old()], SECURE, folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let ([mut first, _second, last], addresses) = form([NEW, NEW, &old()], SECURE, dir.path());
     assert_eq!(first.ask("enable client"), "enabled");
     addresses.iter().for_each(|address| check_old_client(address, "client"));
     drop(last);
-    let upgraded = Process::member(NEW, SECURE, folder.path(), &addresses, 2);
+    let upgraded = Process::member(NEW, SECURE, dir.path(), &addresses, 2);
     assert_eq!(upgraded.line(), "ready");
     check_old_client(&addresses[2], "client");
 }

@@ -16,14 +16,14 @@ pub fn old() -> String {
 
 /// The newest format level that a program supports.
 pub fn newest_level(program: &str) -> u64 {
-    let folder = tempfile::tempdir().unwrap();
-    let process = Process::start(Command::new(program).arg("level").arg(folder.path()));
+    let dir = tempfile::tempdir().unwrap();
+    let process = Process::start(Command::new(program).arg("level").arg(dir.path()));
     process.line().parse().unwrap()
 }
 
 /// The name and the token of each leader that has worked, the first one first.
-pub fn leaders(folder: &Path) -> Vec<String> {
-    let text = std::fs::read_to_string(folder.join("leaders")).unwrap_or_default();
+pub fn leaders(dir: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(dir.join("leaders")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
@@ -50,13 +50,13 @@ impl Process {
     pub fn member(
         program: &str,
         mode: [&str; 2],
-        folder: &Path,
+        dir: &Path,
         addresses: &[String],
         at: usize,
     ) -> Self {
         let others = addresses.iter().filter(|it| **it != addresses[at]);
         let mut command = Command::new(program);
-        command.args(mode).arg(folder.join(at.to_string())).arg(&addresses[at]);
+        command.args(mode).arg(dir.join(at.to_string())).arg(&addresses[at]);
         Self::start(command.args(others))
     }
 
@@ -89,9 +89,9 @@ impl Process {
 
 /// Forms a group with a member for each program, and returns the members and their addresses. `mode` has the
 /// first two arguments of the programs.
-pub fn form(programs: [&str; 3], mode: [&str; 2], folder: &Path) -> ([Process; 3], [String; 3]) {
+pub fn form(programs: [&str; 3], mode: [&str; 2], dir: &Path) -> ([Process; 3], [String; 3]) {
     let addresses = addresses();
-    let members = [0, 1, 2].map(|at| Process::member(programs[at], mode, folder, &addresses, at));
+    let members = [0, 1, 2].map(|at| Process::member(programs[at], mode, dir, &addresses, at));
     members.iter().for_each(|member| assert_eq!(member.line(), "ready"));
     (members, addresses)
 }

@@ -10,15 +10,15 @@ const HIGH: usize = 2;
 
 struct Mixed {
     members: [Process; 3],
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Mixed {
     /// Starts one member of the old version, and two of the new version.
     fn start(mode: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mode = [mode, folder.path().to_str().unwrap()];
-        Self { members: form([&old(), NEW, NEW], mode, folder.path()).0, folder }
+        let dir = tempfile::tempdir().unwrap();
+        let mode = [mode, dir.path().to_str().unwrap()];
+        Self { members: form([&old(), NEW, NEW], mode, dir.path()).0, dir }
     }
 
     fn order(&mut self, member: usize, order: &str) {
@@ -37,7 +37,7 @@ impl Mixed {
 
     /// Waits until `name` works as the leader, and checks that all members name that leader with its token.
     fn expect_leader(&mut self, name: &str) {
-        let line = wait_for("a leader", || match leaders(self.folder.path()).pop() {
+        let line = wait_for("a leader", || match leaders(self.dir.path()).pop() {
             Some(line) if line.split(' ').next() == Some(name) => Ok(line),
             other => Err(format!("the last leader is {other:?}, not {name}")),
         });
@@ -80,7 +80,7 @@ fn old_and_new_candidates_lead_one_at_a_time_with_rising_tokens() {
     it.order(OLD, "withdraw");
     it.expect_leader("low");
 
-    let leaders = leaders(it.folder.path());
+    let leaders = leaders(it.dir.path());
     println!("{leaders:?}");
     let parse = |line: &String| {
         let (name, token) = line.split_once(' ').unwrap();

@@ -28,13 +28,13 @@ fn an_old_member_and_an_old_client_are_refused_after_a_restart_with_the_new_vers
     group.start_all(0..2, Version::New);
     group.all_write();
 
-    let before = contents(&group.folder(2));
-    // At the second start, the old version would refuse a folder whose level has risen.
+    let before = contents(&group.dir(2));
+    // At the second start, the old version would refuse a directory whose level has risen.
     for number in [2, 2, CLIENTS.start] {
         let error = group.start_refused(number, Version::Old);
         println!("the old version is refused: {error}");
         assert!(error.contains("start a newer version here"), "{error}");
-        assert_eq!(contents(&group.folder(2)), before);
+        assert_eq!(contents(&group.dir(2)), before);
     }
     group.start_member(2, Version::New);
     group.wait_for_level(*NEW_LEVEL);
@@ -93,20 +93,20 @@ fn old_replicas_found_no_group_beside_new_ones() {
     }
 }
 
-/// Starts the first member as `new`, with its folder and with an empty one, and then as `old`.
+/// Starts the first member as `new`, with its directory and with an empty one, and then as `old`.
 fn check_new_among_old(group: &mut Group, new: Version, old: Version) {
     group.all_write();
     group.stop(0, Stop::Shutdown);
-    let folder = group.folder(0);
-    let before = contents(&folder);
+    let dir = group.dir(0);
+    let before = contents(&dir);
     assert_names_the_ways(&group.start_refused(0, new));
-    assert_eq!(contents(&folder), before);
+    assert_eq!(contents(&dir), before);
 
-    let kept = folder.with_extension("kept");
-    fs::rename(&folder, &kept).unwrap();
+    let kept = dir.with_extension("kept");
+    fs::rename(&dir, &kept).unwrap();
     assert_names_the_ways(&group.start_refused(0, new));
-    fs::remove_dir_all(&folder).unwrap();
-    fs::rename(&kept, &folder).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&kept, &dir).unwrap();
 
     group.all_write();
     group.start_member(0, old);
@@ -118,27 +118,27 @@ fn assert_names_the_ways(error: &str) {
     assert!(error.contains("to 0.2.0 first, or stop all"), "{error}");
 }
 
-/// Describes the data in the folder of a stopped member. The hash includes the format level.
-fn contents(folder: &Path) -> BackupInfo {
+/// Describes the data in the directory of a stopped member. The hash includes the format level.
+fn contents(dir: &Path) -> BackupInfo {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut backup = Vec::new();
-    runtime.block_on(Backup::from_folder(folder, None, &mut backup)).unwrap();
-    let file = folder.with_extension("backup");
+    runtime.block_on(Backup::from_folder(dir, None, &mut backup)).unwrap();
+    let file = dir.with_extension("backup");
     fs::write(&file, backup).unwrap();
     runtime.block_on(Backup::inspect(file)).unwrap()
 }
 
-/// Three replicas without volumes that serve, and the folder with their list and their anchor.
+/// Three replicas without volumes that serve, and the directory with their list and their anchor.
 struct Replicas {
     serving: Vec<Process>,
     addresses: Vec<String>,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Replicas {
     fn start(kind: &str, program: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut replicas = Self { serving: Vec::new(), addresses: Vec::new(), folder };
+        let dir = tempfile::tempdir().unwrap();
+        let mut replicas = Self { serving: Vec::new(), addresses: Vec::new(), dir };
         replicas.serving = replicas.add(kind, program);
         replicas.serving.iter().for_each(|replica| assert_eq!(replica.line(), "ready"));
         replicas.assert_undisturbed();
@@ -149,7 +149,7 @@ impl Replicas {
     fn add(&mut self, kind: &str, program: &str) -> Vec<Process> {
         let first = self.addresses.len();
         self.addresses.extend(addresses::<3>());
-        let shared = self.folder.path();
+        let shared = self.dir.path();
         // The rename keeps a replica from reading half of the list.
         fs::write(shared.join("peers.new"), self.addresses.join("\n")).unwrap();
         fs::rename(shared.join("peers.new"), shared.join("peers")).unwrap();

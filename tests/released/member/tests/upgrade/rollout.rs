@@ -1,7 +1,7 @@
 //! Rolls replicas without volumes from a released version to the current one, as a Deployment with
 //! a surge of one does. `make upgrade` builds the programs, and runs this.
 //!
-//! Each replica has a new address and an empty folder. It writes, watches, and stands in an
+//! Each replica has a new address and an empty directory. It writes, watches, and stands in an
 //! election. An old remote client writes, watches, and holds a lock throughout.
 
 use crate::process::{NEW, Process, addresses, leaders, newest_level, old};
@@ -133,7 +133,7 @@ struct Service {
     addresses: BTreeMap<&'static str, String>,
     /// The number of acknowledged writes of each process that has ended.
     written: BTreeMap<&'static str, String>,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Service {
@@ -145,7 +145,7 @@ impl Service {
             processes: BTreeMap::new(),
             addresses: REPLICAS.into_iter().zip(addresses::<{ REPLICAS.len() }>()).collect(),
             written: BTreeMap::new(),
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
         };
         service.publish();
         REPLICAS[..3].iter().for_each(|name| service.spawn(name));
@@ -167,7 +167,7 @@ impl Service {
     fn spawn(&mut self, name: &'static str) {
         let program = if name.starts_with("old") { old() } else { NEW.to_owned() };
         let mut command = Command::new(program);
-        let shared = self.folder.path();
+        let shared = self.dir.path();
         let address = &self.addresses[name];
         match self.entrance {
             Entrance::Autopilot => command.arg("rolled").arg(shared).args([name, address]),
@@ -196,9 +196,9 @@ impl Service {
 
     /// Lists the running replicas. The rename keeps a replica from reading half of the list.
     fn publish(&self) {
-        let draft = self.folder.path().join("peers.new");
+        let draft = self.dir.path().join("peers.new");
         fs::write(&draft, self.listed().join("\n")).unwrap();
-        fs::rename(draft, self.folder.path().join("peers")).unwrap();
+        fs::rename(draft, self.dir.path().join("peers")).unwrap();
     }
 
     fn roll(&mut self, step: &Step) {
@@ -246,7 +246,7 @@ impl Service {
         self.expect("members", &self.listed().join(" "));
         self.expect("limit", &self.limit.to_string());
         self.all_write();
-        wait_for("a leader", || match leaders(self.folder.path()).pop() {
+        wait_for("a leader", || match leaders(self.dir.path()).pop() {
             Some(line) if self.processes.keys().any(|name| line.starts_with(name)) => Ok(()),
             last => Err(format!("no running replica leads the election after {last:?}")),
         });
@@ -284,7 +284,7 @@ impl Service {
     /// Checks that the leaders of the election have worked one at a time, with rising tokens, and
     /// that each has led until its shutdown.
     fn check_leaders(&self) {
-        let leaders = leaders(self.folder.path());
+        let leaders = leaders(self.dir.path());
         println!("leaders: {leaders:?}\nwrites: {:?}", self.written);
         let token = |line: &String| line.split_once(' ').unwrap().1.parse::<u64>().expect(line);
         assert!(leaders.iter().map(token).is_sorted_by(|one, next| one < next), "{leaders:?}");

@@ -1,4 +1,4 @@
-//! Data folders that belong to another member, are open, or are not writable.
+//! Data directories that belong to another member, are open, or are not writable.
 
 use super::{Kept, builder, refused};
 use crate::kit::group::Nodes;
@@ -11,117 +11,117 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::timeout;
 
-fn folder_of(error: &quorate::Error) -> &Path {
+fn directory_of(error: &quorate::Error) -> &Path {
     let Reason::AlreadyOpen { path } = error.reason() else { panic!("{error:?}") };
     Path::new(path)
 }
 
 #[tokio::test]
-async fn a_folder_cannot_be_opened_twice_in_a_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+async fn a_directory_cannot_be_opened_twice_in_a_process() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     let kept = Kept::write(&node.client(), "k").await;
     for _ in 0..3 {
-        let second = builder(folder.path()).solo().await;
+        let second = builder(dir.path()).solo().await;
         let error = refused(second, ErrorKind::Storage, "is open in another node");
-        assert_eq!(folder_of(&error), folder.path());
+        assert_eq!(directory_of(&error), dir.path());
     }
     kept.check(&node.client()).await;
     node.shutdown().await.unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     kept.check(&node.client()).await;
     node.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_folder_cannot_be_opened_by_a_second_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+async fn a_directory_cannot_be_opened_by_a_second_process() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     let kept = Kept::write(&node.client(), "k").await;
-    let opened = open_elsewhere(folder.path());
+    let opened = open_elsewhere(dir.path());
     assert_eq!(opened.crash, None);
-    let text = format!("Storage {} is open in another node", folder.path().display());
+    let text = format!("Storage {} is open in another node", dir.path().display());
     assert_eq!(opened.said("refused"), Some(&text[..]), "{opened:?}");
     kept.check(&node.client()).await;
     node.shutdown().await.unwrap();
 }
 
-/// After a refused start, or after the node was dropped, the folder is free as soon as the node's threads have ended.
+/// After a refused start, or after the node was dropped, the directory is free as soon as the node's threads have ended.
 #[tokio::test]
-async fn a_folder_can_be_opened_after_its_node_was_dropped() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+async fn a_directory_can_be_opened_after_its_node_was_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     let kept = Kept::write(&node.client(), "k").await;
     drop(node);
     for _ in 0..3 {
         // The start fails after everything was opened, because the group has another name.
-        let started = builder(folder.path()).group_name("other").solo().await;
+        let started = builder(dir.path()).group_name("other").solo().await;
         refused(started, ErrorKind::WrongGroup, "");
-        let node = builder(folder.path()).solo().await.unwrap();
+        let node = builder(dir.path()).solo().await.unwrap();
         kept.is_there(&node.client()).await;
         drop(node);
     }
     // If a start is cancelled, its thread finishes a little later.
     for millis in [0, 2, 5, 10, 20] {
-        let started = builder(folder.path()).solo();
+        let started = builder(dir.path()).solo();
         drop(timeout(Duration::from_millis(millis), started).await);
     }
     let again = async {
         loop {
-            match builder(folder.path()).solo().await {
-                Err(error) => assert_eq!(folder_of(&error), folder.path()),
+            match builder(dir.path()).solo().await {
+                Err(error) => assert_eq!(directory_of(&error), dir.path()),
                 Ok(node) => break node,
             }
         }
     };
-    let node = timeout(PATIENCE, again).await.expect("the folder stays open");
+    let node = timeout(PATIENCE, again).await.expect("the directory stays open");
     kept.check(&node.client()).await;
     node.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_start_fails_with_the_path_in_the_error_if_the_data_folder_cannot_be_created() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
-    fs::write(&file, "not a folder").unwrap();
-    // A path below a file, a file, and a path where not even root can create folders.
+async fn a_start_fails_with_the_path_in_the_error_if_the_data_directory_cannot_be_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("file");
+    fs::write(&file, "not a directory").unwrap();
+    // A path below a file, a file, and a path where not even root can create directories.
     for path in [file.join("data"), file.clone(), "/proc/quorate-data".into()] {
         let error = refused(builder(&path).solo().await, ErrorKind::Storage, "cannot ");
         assert!(matches!(error.reason(), Reason::DiskFailed { .. }), "{error:?}");
         let text = error.to_string();
-        assert!(text.contains(path.to_str().unwrap()), "{text:?} does not name the folder");
+        assert!(text.contains(path.to_str().unwrap()), "{text:?} does not name the directory");
         assert!(std::error::Error::source(&error).is_some(), "the error has no source");
     }
-    assert_eq!(fs::read(&file).unwrap(), b"not a folder");
+    assert_eq!(fs::read(&file).unwrap(), b"not a directory");
 }
 
-/// Root can write to read-only folders, so a process without root's rights opens the folder.
+/// Root can write to read-only directories, so a process without root's rights opens the directory.
 #[tokio::test]
-async fn a_read_only_folder_is_refused_and_not_changed() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+async fn a_read_only_directory_is_refused_and_not_changed() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let node = builder(&data).solo().await.unwrap();
     let kept = Kept::write(&node.client(), "k").await;
     node.shutdown().await.unwrap();
 
-    let allow = |folders: u32, files: u32| {
+    let allow = |dirs: u32, files: u32| {
         let mut left = vec![data.clone()];
         while let Some(path) = left.pop() {
-            let mode = if path.is_dir() { folders } else { files };
+            let mode = if path.is_dir() { dirs } else { files };
             if path.is_dir() {
                 left.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
             }
             fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         }
     };
-    fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
     allow(0o555, 0o444);
     let opened = open_without_rights(&data);
     assert_eq!(opened.crash, None);
     let text = format!("Storage cannot write to {}: Permission denied", data.display());
     assert!(opened.said("refused").is_some_and(|it| it.starts_with(&text)), "{opened:?}");
 
-    // The folder and its lock are writable, but a file of the log or of the state is not.
+    // The directory and its lock are writable, but a file of the log or of the state is not.
     for part in ["raft/log-00000001", "state-000001/data.mdb"] {
         allow(0o777, 0o666);
         fs::set_permissions(data.join(part), Permissions::from_mode(0o444)).unwrap();
@@ -137,9 +137,9 @@ async fn a_read_only_folder_is_refused_and_not_changed() {
     node.shutdown().await.unwrap();
 }
 
-/// If the folders of two members are swapped, each member has moved to the other's address.
+/// If the directories of two members are swapped, each member has moved to the other's address.
 #[tokio::test]
-async fn members_whose_data_folders_are_exchanged_keep_the_ids_of_the_folders() {
+async fn members_whose_data_directories_are_exchanged_keep_the_ids_of_the_directories() {
     let mut trio = Nodes::start(3).await;
     let kept = Kept::write(&trio.client(0), "k").await;
     let group = trio.group();
@@ -161,15 +161,15 @@ async fn members_whose_data_folders_are_exchanged_keep_the_ids_of_the_folders() 
     trio.shutdown().await;
 }
 
-/// The folder of a solo node can start with `form()`, but the folder of a group member cannot start with `solo()`.
+/// The directory of a solo node can start with `form()`, but the directory of a group member cannot start with `solo()`.
 #[tokio::test]
-async fn a_solo_data_folder_is_accepted_by_form_and_a_group_data_folder_is_refused_by_solo() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = builder(folder.path()).solo().await.unwrap();
+async fn a_solo_data_directory_is_accepted_by_form_and_a_group_data_directory_is_refused_by_solo() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = builder(dir.path()).solo().await.unwrap();
     let kept = Kept::write(&node.client(), "k").await;
     node.shutdown().await.unwrap();
     let address = &crate::kit::addresses(1)[0];
-    let node = builder(folder.path()).listen(address).form([address]).await.unwrap();
+    let node = builder(dir.path()).listen(address).form([address]).await.unwrap();
     kept.check(&node.client()).await;
     node.shutdown().await.unwrap();
 
@@ -185,7 +185,7 @@ async fn a_solo_data_folder_is_accepted_by_form_and_a_group_data_folder_is_refus
     trio.shutdown().await;
 }
 
-/// The node checks this in its own folder, before it contacts another member.
+/// The node checks this in its own directory, before it contacts another member.
 #[tokio::test]
 async fn a_restart_with_a_different_group_name_is_refused() {
     let mut trio = Nodes::start(3).await;
@@ -199,10 +199,10 @@ async fn a_restart_with_a_different_group_name_is_refused() {
     trio.shutdown().await;
 }
 
-/// The folder belongs to an earlier group with the same addresses. The node cannot tell at its start, because the
+/// The directory belongs to an earlier group with the same addresses. The node cannot tell at its start, because the
 /// others may be down. It learns it from the first member that answers, and the current group is not disturbed.
 #[tokio::test]
-async fn a_folder_of_an_earlier_group_at_the_same_addresses_is_refused() {
+async fn a_directory_of_an_earlier_group_at_the_same_addresses_is_refused() {
     let first = Nodes::start(3).await;
     let addresses = first.addresses.clone();
     let old = tempfile::tempdir().unwrap();

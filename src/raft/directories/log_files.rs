@@ -1,4 +1,4 @@
-//! Lists, copies, compares and removes the files of a closed log, so that the log can move to another folder.
+//! Lists, copies, compares and removes the files of a closed log, so that the log can move to another directory.
 //!
 //! Each function that changes files syncs the change to disk before it returns.
 
@@ -12,10 +12,10 @@ use std::path::Path;
 /// The name of a file of the log is this prefix and a number.
 const PREFIX: &str = "log-";
 
-/// The names of the log's files in `folder`, which need not exist.
-pub(super) fn names(folder: &Path) -> Result<Vec<OsString>, Fault> {
-    let tried = lmdb::cannot("read", folder);
-    let entries = match fs::read_dir(folder) {
+/// The names of the log's files in `dir`, which need not exist.
+pub(super) fn names(dir: &Path) -> Result<Vec<OsString>, Fault> {
+    let tried = lmdb::cannot("read", dir);
+    let entries = match fs::read_dir(dir) {
         Err(error) if is_absent(&error) => return Ok(Vec::new()),
         entries => entries.map_err(tried)?,
     };
@@ -27,24 +27,24 @@ pub(super) fn names(folder: &Path) -> Result<Vec<OsString>, Fault> {
     Ok(names)
 }
 
-/// Whether `folder` has a file of a log.
-pub(super) fn has_log(folder: &Path) -> Result<bool, Fault> {
-    Ok(!names(folder)?.is_empty())
+/// Whether `dir` has a file of a log.
+pub(super) fn has_log(dir: &Path) -> Result<bool, Fault> {
+    Ok(!names(dir)?.is_empty())
 }
 
-/// Copies the log in `from` into the folder `to`. Replaces what an interrupted copy has left there.
+/// Copies the log in `from` into the directory `to`. Replaces what an interrupted copy has left there.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<(), Fault> {
     remove(to)?;
-    lmdb::make_folder(to)?;
+    lmdb::make_directory(to)?;
     for name in names(from)? {
         let copy = to.join(&name);
         let copied = fs::copy(from.join(name), &copy).and_then(|_| File::open(&copy)?.sync_all());
         copied.map_err(lmdb::cannot("copy the log to", &copy))?;
     }
-    lmdb::sync_folder(to)
+    lmdb::sync_directory(to)
 }
 
-/// Whether the log in `old` can be removed without losing data: `new` must be a different folder that contains a log,
+/// Whether the log in `old` can be removed without losing data: `new` must be a different directory that contains a log,
 /// with an identical copy of each log file in `old`.
 pub(super) fn is_copied(old: &Path, new: &Path) -> Result<bool, Fault> {
     let copies = names(new)?;
@@ -60,17 +60,17 @@ pub(super) fn is_copied(old: &Path, new: &Path) -> Result<bool, Fault> {
     Ok(true)
 }
 
-/// Removes a file, or a folder with its content, if it exists.
+/// Removes a file, or a directory with its content, if it exists.
 pub(super) fn remove(path: &Path) -> Result<(), Fault> {
     match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
         Err(error) if is_absent(&error) => Ok(()),
         Err(error) => Err(lmdb::cannot("remove", path)(error)),
-        Ok(()) => path.parent().map_or(Ok(()), lmdb::sync_folder),
+        Ok(()) => path.parent().map_or(Ok(()), lmdb::sync_directory),
     }
 }
 
-/// Renames a file or folder within its folder.
+/// Renames a file or directory within its directory.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Fault> {
     fs::rename(from, to).map_err(lmdb::cannot("make", to))?;
-    to.parent().map_or(Ok(()), lmdb::sync_folder)
+    to.parent().map_or(Ok(()), lmdb::sync_directory)
 }

@@ -1,10 +1,10 @@
-//! Closes a data or log folder to other users, and keeps it out of Git.
+//! Closes a data or log directory to other users, and keeps it out of Git.
 //!
-//! New files and folders are private from their creation on. Those of 0.1 have the modes of the
+//! New files and directories are private from their creation on. Those of 0.1 have the modes of the
 //! umask, so each start tightens them.
 //!
 //! Invariants
-//! - Only names that quorate makes are changed. The folder itself is changed only if it has no
+//! - Only names that quorate makes are changed. The directory itself is changed only if it has no
 //!   other names, because a service may keep its data beside files that others need.
 //! - A failure fails no start. The file system may lack modes, or the owner may be another user.
 
@@ -17,7 +17,7 @@ use std::path::Path;
 /// An empty file that says that the anchor has had data of this replica's group.
 pub(crate) const ANCHORED: &str = "ANCHORED";
 const GITIGNORE: &str = ".gitignore";
-/// The names in the top of the folder. `PEERS` is that of quorate-etcd.
+/// The names in the top of the directory. `PEERS` is that of quorate-etcd.
 const OWN_NAMES: [&str; 17] = [
     GITIGNORE,
     ANCHORED,
@@ -42,9 +42,9 @@ const OWN_PREFIXES: [&str; 3] = ["foreign-", "retired-", "state-"];
 /// The permissions of the group and of all other users.
 const OF_OTHERS: u32 = 0o077;
 
-/// Blocks. The caller holds the lock of `folder`.
-pub(crate) fn tighten(folder: &Path) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
+/// Blocks. The caller holds the lock of `dir`.
+pub(crate) fn tighten(dir: &Path) {
+    let Ok(entries) = fs::read_dir(dir) else { return };
     let mut is_shared = false;
     for entry in entries.flatten() {
         let name = entry.file_name();
@@ -58,8 +58,8 @@ pub(crate) fn tighten(folder: &Path) {
     if is_shared {
         return;
     }
-    _ = fs::metadata(folder).and_then(|metadata| close(folder, &metadata));
-    let ignore = folder.join(GITIGNORE);
+    _ = fs::metadata(dir).and_then(|metadata| close(dir, &metadata));
+    let ignore = dir.join(GITIGNORE);
     // The file is not synced, so a loss of power can leave it empty.
     if !ignore.metadata().is_ok_and(|metadata| metadata.len() > 0) {
         _ = lmdb::create_file(&ignore).and_then(|mut file| file.write_all(b"*\n"));

@@ -6,14 +6,14 @@
 //! | `RemovedEarlier` | with an anchor, the leader answers so before a group has served this process: [`was_removed_earlier`] | set aside |
 //! | `Refounded` | a member of a successor group answers: [`for_successor`] | set aside |
 //! | `Replaced` | the anchor's record names another group, whose leader has a permit: [`for_record`] | set aside |
-//! | `Foreign` | the data is not the anchor's, or lacks saved writes: [`has_foreign_folder`]. With a list too, the replica first waits until the anchor's group serves or it could claim | set aside as foreign |
+//! | `Foreign` | the data is not the anchor's, or lacks saved writes: [`has_foreign_directory`]. With a list too, the replica first waits until the anchor's group serves or it could claim | set aside as foreign |
 //! | `Unfounded` | without an anchor, the founding was not completed, and the log is empty: [`is_unfounded`] | deleted |
-//! | `Lost` | without an anchor, the majority is gone, and [another group leads](is_superseded) or [no member with data is left](without_copies). A started replica with a durable folder waits for those members | set aside |
+//! | `Lost` | without an anchor, the majority is gone, and [another group leads](is_superseded) or [no member with data is left](without_copies). A started replica with a durable directory waits for those members | set aside |
 //!
 //! Files are also set aside in these cases:
 //! - The group has changed during a fault of the disk. Or the fault repeats, and the group works
 //!   without the files, or the replica has an anchor and cannot read them: [`after_disk_fault`].
-//! - The folder has a restored backup, and the replica enters a group or founds one from other
+//! - The directory has a restored backup, and the replica enters a group or founds one from other
 //!   data. These files count as foreign.
 //! - The replica founds a successor, or closes the anchor's record. A restart must not give the old
 //!   group its vote back.
@@ -28,10 +28,10 @@ use crate::anchor::rules::{AnchorRules, DataOrigin, MissingData};
 use crate::api::locate::{GroupOrigin, Instruction, Presence};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
-use crate::raft::folders::retire::Disposal;
+use crate::raft::directories::retire::Disposal;
 use crate::replica::probe::Probe;
 
-/// How many folders that are set aside a replica with an anchor keeps. Each successor adds one.
+/// How many directories that are set aside a replica with an anchor keeps. Each successor adds one.
 pub(crate) const RETIRED_MAX: usize = 3;
 
 impl Departure {
@@ -59,7 +59,7 @@ pub(super) fn for_successor(seen: &Observed<'_>) -> Option<Departure> {
     seen.probe.successor_of(seen.own.group?).map(Departure::Refounded)
 }
 
-/// The folder may have been cloned with the store, so the replica has to join like a new one.
+/// The directory may have been cloned with the store, so the replica has to join like a new one.
 pub(super) fn was_removed_earlier(seen: &Observed<'_>) -> bool {
     let instruction = seen.leader().and_then(|leader| leader.located.instruction);
     instruction == Some(Instruction::Stop) && seen.own.anchor().is_some() && !seen.has_joined()
@@ -70,7 +70,7 @@ pub(crate) fn is_foreign(node: &Presence, rules: &AnchorRules) -> bool {
     node.group.is_some_and(|group| rules.origin(group.into()) == DataOrigin::Foreign)
 }
 
-pub(super) fn has_foreign_folder(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
+pub(super) fn has_foreign_directory(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
     let lacks_saved_writes = rules.missing_data == Some(MissingData::SavedWrites);
     seen.own.member.is_some() && (lacks_saved_writes || is_foreign(&seen.own, rules))
 }
@@ -80,7 +80,7 @@ pub(super) fn for_record(seen: &Observed<'_>, rules: &AnchorRules) -> Option<Dep
     let replacement = replacement(seen, rules);
     // Replicas without the anchor may need the member. So an adopting replica keeps it until the
     // anchor's group takes over, or until this replica could claim the record.
-    if has_foreign_folder(seen, rules) && (!seen.has_list || replacement.is_some()) {
+    if has_foreign_directory(seen, rules) && (!seen.has_list || replacement.is_some()) {
         return Some(Departure::Foreign);
     }
     replacement
@@ -125,8 +125,8 @@ pub(super) fn without_copies(
     seen: &Observed<'_>,
     known: &Probe,
 ) -> Option<ReplicaStep> {
-    let may_folders_return = seen.is_folder_durable && seen.has_started;
-    if !lost.is_list_settled(seen) || may_folders_return {
+    let may_directories_return = seen.is_directory_durable && seen.has_started;
+    if !lost.is_list_settled(seen) || may_directories_return {
         return None;
     }
     let left = lost.sessions_left(seen.now, known);
@@ -143,7 +143,7 @@ pub(super) fn give_up(why: &'static str) -> Option<ReplicaStep> {
     Some(ReplicaStep::LeaveGroup(Departure::Lost(why)))
 }
 
-/// Whether the other replicas work without the files in this replica's folder.
+/// Whether the other replicas work without the files in this replica's directory.
 pub(super) fn is_needless(seen: &Observed<'_>) -> bool {
     seen.state.leaderless_since.is_none() && seen.served_by == Some(ServedBy::RemoteMembers)
 }
@@ -163,6 +163,6 @@ pub(super) fn after_disk_fault(
     if !is_damaged && group == seen.own.group {
         return None;
     }
-    // If the replica could not open the folder, the files may be those of another group.
+    // If the replica could not open the directory, the files may be those of another group.
     Some(if group.is_some() { Disposal::Keep } else { Disposal::KeepForeign })
 }

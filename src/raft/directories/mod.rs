@@ -1,38 +1,38 @@
-//! Finds the log of a member, in its data folder or in a *log folder* of its own, and refuses folders that do not
+//! Finds the log of a member, in its data directory or in a *log directory* of its own, and refuses directories that do not
 //! belong together. With a wrong or empty log the member would forget votes and acknowledged entries.
 //!
 //! ```text
-//! data folder                                             log folder
-//! raft        a folder with the log, or a link file ◀──▶  OWNER       the same link file
-//! raft.new    the link file while it is being set up      raft-log/   the log
-//! raft.move   `raft`, renamed by the operator             LOCK
+//! data directory                                             log directory
+//! raft        a directory with the log, or a link file ◀──▶  OWNER       the same link file
+//! raft.new    the link file while it is being set up         raft-log/   the log
+//! raft.move   `raft`, renamed by the operator                LOCK
 //! raft.copy   the log while it moves in
 //! ```
 //!
-//! The two [link files](log_link) pair the folders: both hold the same random token, and a count of the member's
-//! starts. quorate 0.1.0 does not support log folders, but it refuses a data folder in which `raft` is a file, so it
+//! The two [link files](log_link) pair the directories: both hold the same random token, and a count of the member's
+//! starts. quorate 0.1.0 does not support log directories, but it refuses a data directory in which `raft` is a file, so it
 //! cannot start with an empty log by mistake.
 //!
 //! To *move* the log, the operator renames `raft` to `raft.move` and changes the option `log_dir`. A changed option
-//! alone never moves anything. To set up a new log folder or to move the log, the starting member takes these steps,
+//! alone never moves anything. To set up a new log directory or to move the log, the starting member takes these steps,
 //! and syncs each before the next:
 //!
 //! ```text
-//! to a log folder      raft.new ─▶ OWNER ─▶ raft-log/, with a copy ─▶ rename raft.new to raft ──┐
-//! to the data folder                        raft.copy/, with a copy ─▶ rename raft.copy to raft ─┴▶ remove the old log
+//! to a log directory  raft.new ─▶ OWNER ─▶ raft-log/, with a copy ──▶ rename raft.new to raft ──┐
+//! to the data directory                    raft.copy/, with a copy ─▶ rename raft.copy to raft ─┴▶ remove the old log
 //! ```
 //!
 //! [`log_files`] copies and compares the files of a log.
-//! [`retire`] empties the folders for a new member.
+//! [`retire`] empties the directories for a new member.
 //!
 //! Invariants
 //! - A log is opened only after `raft` refers to it and `raft.move` is gone. So a start that is interrupted during
-//!   these steps has appended nothing, and the next start can repeat them. It recognizes the half-prepared log folder
+//!   these steps has appended nothing, and the next start can repeat them. It recognizes the half-prepared log directory
 //!   by the token in `raft.new`.
 //! - An old log is removed only after a comparison with its copy.
 //! - Each start increments the count in `OWNER` first, and then in `raft`. So the count in `OWNER` equals that in
-//!   `raft`, or is one higher. Any other difference means that one folder is an older copy.
-//! - [`MemberFolders::check`] changes nothing, and runs before every change to the folders.
+//!   `raft`, or is one higher. Any other difference means that one directory is an older copy.
+//! - [`MemberDirectories::check`] changes nothing, and runs before every change to the directories.
 
 mod log_files;
 pub(crate) mod log_link;
@@ -41,7 +41,7 @@ pub(crate) mod retire;
 
 use super::identity::random_u128;
 use crate::error::{Fault, Reason};
-use crate::lmdb::{self, FolderLock, KnownFile};
+use crate::lmdb::{self, DirectoryLock, KnownFile};
 use crate::mvcc::{Generations, Store};
 use log_link::{LogLink, is_absent};
 use std::fs;
@@ -61,15 +61,15 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 const IF_LOST: &str = "If it is lost and the other members are a majority, empty both directories, join as a new member, and replace this one. \
      If they are not, make a new group from another member or from a backup";
 
-/// The data folder of a member, and its log folder if the options name one.
+/// The data directory of a member, and its log directory if the options name one.
 #[derive(Debug)]
-pub(crate) struct MemberFolders {
+pub(crate) struct MemberDirectories {
     data: PathBuf,
-    /// The separate log folder, if any. The path is absolute, because the link files store it.
+    /// The separate log directory, if any. The path is absolute, because the link files store it.
     log_dir: Option<PathBuf>,
 }
 
-/// Where the log is: `Inside` the data folder if `raft` (or `raft.move`) is a folder, `Outside` if it is a link file.
+/// Where the log is: `Inside` the data directory if `raft` (or `raft.move`) is a directory, `Outside` if it is a link file.
 #[derive(Debug)]
 enum LogPlace {
     Inside,
@@ -88,7 +88,7 @@ impl LogPlace {
     }
 }
 
-impl MemberFolders {
+impl MemberDirectories {
     pub(crate) fn new(data: &Path, log_dir: Option<&Path>) -> Result<Self, Fault> {
         let Some(given) = log_dir else { return Ok(Self { data: data.to_owned(), log_dir: None }) };
         if given.as_os_str().is_empty() {
@@ -113,12 +113,12 @@ impl MemberFolders {
         self.log_dir.as_deref()
     }
 
-    /// The folder of the log's files: `raft-log` in `log_dir` if that option is set, otherwise `raft` in `data`.
+    /// The directory of the log's files: `raft-log` in `log_dir` if that option is set, otherwise `raft` in `data`.
     fn files(&self) -> PathBuf {
         self.log_dir.as_ref().map_or_else(|| self.data.join(RAFT), |log_dir| log_dir.join(FILES))
     }
 
-    /// During a move of the log, the folder that its files are moved from.
+    /// During a move of the log, the directory that its files are moved from.
     fn old_files(&self, old: &LogPlace) -> PathBuf {
         match old {
             LogPlace::Inside => self.data.join(MOVE),
@@ -131,7 +131,7 @@ impl MemberFolders {
         Ok((LogPlace::find(&self.data.join(RAFT))?, LogPlace::find(&self.data.join(MOVE))?))
     }
 
-    /// Fails unless a member can start with these folders. Needs no lock.
+    /// Fails unless a member can start with these directories. Needs no lock.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         if self.data.join(FILES).is_dir()
             && let Ok(Some(owner)) = LogLink::read(&self.data.join(OWNER))
@@ -152,7 +152,7 @@ impl MemberFolders {
         }
     }
 
-    /// Checks that the option `log_dir` agrees with `place`, the location of the log that the data folder records.
+    /// Checks that the option `log_dir` agrees with `place`, the location of the log that the data directory records.
     fn check_place(&self, place: &LogPlace) -> Result<(), Fault> {
         let data = self.data.display();
         let to_move =
@@ -171,7 +171,7 @@ impl MemberFolders {
         }
     }
 
-    /// Checks that `log_dir` has the log to which the data folder's `link` refers.
+    /// Checks that `log_dir` has the log to which the data directory's `link` refers.
     fn check_pair(&self, link: &LogLink, log_dir: &Path) -> Result<(), Fault> {
         let (data, log, last) = (self.data.display(), log_dir.display(), link.log_dir.display());
         let find = format!(
@@ -200,7 +200,7 @@ impl MemberFolders {
         Err(refusal(format!("{why}. {IF_LOST}")))
     }
 
-    /// Checks that no other member uses the log folder. If `is_move` is set, the folder may contain the files from an
+    /// Checks that no other member uses the log directory. If `is_move` is set, the directory may contain the files from an
     /// interrupted copy of this member's log.
     fn check_unused(&self, is_move: bool) -> Result<(), Fault> {
         let Some(log_dir) = &self.log_dir else { return Ok(()) };
@@ -226,7 +226,7 @@ impl MemberFolders {
         )))
     }
 
-    /// The token in `raft.new`, if an earlier start was interrupted while it set up the log folder.
+    /// The token in `raft.new`, if an earlier start was interrupted while it set up the log directory.
     fn pending_token(&self) -> Result<Option<u128>, Fault> {
         Ok(LogLink::read(&self.data.join(NEW))?.map(|link| link.token))
     }
@@ -273,8 +273,8 @@ impl MemberFolders {
         )))
     }
 
-    /// Refuses a data folder whose state has applied entries, but which has neither `raft` nor `raft.move`: its log is
-    /// lost. Call this before a new log folder is set up for it. The caller holds the lock of the data folder.
+    /// Refuses a data directory whose state has applied entries, but which has neither `raft` nor `raft.move`: its log is
+    /// lost. Call this before a new log directory is set up for it. The caller holds the lock of the data directory.
     pub(crate) fn check_log_is_not_lost(&self, map_bytes: usize) -> Result<(), Fault> {
         let (None, None) = self.places()? else { return Ok(()) };
         let Some(state) = Generations::find_current(&self.data)? else { return Ok(()) };
@@ -292,14 +292,14 @@ impl MemberFolders {
         )))
     }
 
-    /// Sets up a new log folder and moves the log, if either is needed. Returns the folder of the log's files, or
-    /// `None` if the log is in the data folder. The caller must hold the locks of both folders.
+    /// Sets up a new log directory and moves the log, if either is needed. Returns the directory of the log's files, or
+    /// `None` if the log is in the data directory. The caller must hold the locks of both directories.
     pub(crate) fn prepare(&self) -> Result<Option<PathBuf>, Fault> {
         self.check()?;
         let (place, old) = self.places()?;
         let old_files = old.as_ref().map(|old| self.old_files(old));
         let old_dir = old.as_ref().map(Self::old_log_dir).transpose()?.flatten();
-        let _lock = old_dir.map(FolderLock::take).transpose()?;
+        let _lock = old_dir.map(DirectoryLock::take).transpose()?;
         match (place, &self.log_dir, &old_files) {
             (None, Some(log_dir), from) => self.set_up(log_dir, from.as_deref())?,
             (None, None, Some(from)) => {
@@ -307,7 +307,7 @@ impl MemberFolders {
                 log_files::rename(&self.data.join(COPY), &self.data.join(RAFT))?;
             }
             (Some(LogPlace::Inside) | None, _, None) => {}
-            // An earlier start may have crashed between the rename to `raft` and the sync of the folder, so sync now.
+            // An earlier start may have crashed between the rename to `raft` and the sync of the directory, so sync now.
             (Some(_), _, _) => lmdb::sync_existing_names(&self.data)?,
         }
         if let Some(old) = &old {
@@ -321,15 +321,15 @@ impl MemberFolders {
         Ok(self.log_dir.is_some().then(|| self.files()))
     }
 
-    /// The log folder that the log is moved out of. `None` if the old log is in the data folder, or if the old log
-    /// folder no longer belongs to this member.
+    /// The log directory that the log is moved out of. `None` if the old log is in the data directory, or if the old log
+    /// directory no longer belongs to this member.
     fn old_log_dir(old: &LogPlace) -> Result<Option<&Path>, Fault> {
         let LogPlace::Outside(link) = old else { return Ok(None) };
         let owner = LogLink::read(&link.log_dir.join(OWNER))?;
         Ok(owner.filter(|owner| owner.token == link.token).map(|_| link.log_dir.as_path()))
     }
 
-    /// Pairs `log_dir` with the data folder by writing both link files. If `from` is given, copies the log from there.
+    /// Pairs `log_dir` with the data directory by writing both link files. If `from` is given, copies the log from there.
     fn set_up(&self, log_dir: &Path, from: Option<&Path>) -> Result<(), Fault> {
         let token = self.pending_token()?.unwrap_or_else(random_u128);
         let link = LogLink::new(token, 0, &resolve(&self.data)?, log_dir);
@@ -337,13 +337,13 @@ impl MemberFolders {
         link.write(&log_dir.join(OWNER))?;
         match from {
             Some(from) => log_files::copy(from, &self.files())?,
-            None => lmdb::make_folder(&self.files())?,
+            None => lmdb::make_directory(&self.files())?,
         }
         log_files::rename(&self.data.join(NEW), &self.data.join(RAFT))
     }
 
     /// Increments the count of starts in both link files, and records the current paths. Call this before the member
-    /// writes entries or votes, so that any folder copy without those writes has a lower count and is seen as outdated.
+    /// writes entries or votes, so that any directory copy without those writes has a lower count and is seen as outdated.
     pub(crate) fn count_start(&self) -> Result<(), Fault> {
         let Some(log_dir) = &self.log_dir else { return Ok(()) };
         let Some(last) = LogLink::read(&self.data.join(RAFT))? else { return Ok(()) };
@@ -361,7 +361,7 @@ impl MemberFolders {
         }
     }
 
-    /// Finds the folder that holds the log's files, so that they can be read without starting the member. Returns
+    /// Finds the directory that holds the log's files, so that they can be read without starting the member. Returns
     /// `None` if there is no log.
     pub(crate) fn existing_files(&self) -> Result<Option<PathBuf>, Fault> {
         match self.places()? {
@@ -370,7 +370,7 @@ impl MemberFolders {
                 self.data.display()
             ))),
             (None, None) => {
-                // There is no log. Run `check` without `log_dir` anyway, to fail if a log folder was passed as `data`.
+                // There is no log. Run `check` without `log_dir` anyway, to fail if a log directory was passed as `data`.
                 Self { data: self.data.clone(), log_dir: None }.check().map(|()| None)
             }
             (Some(_), _) => {
@@ -381,15 +381,15 @@ impl MemberFolders {
     }
 }
 
-/// The extra files that must keep existing if a member uses a log folder: both link files, and that folder's lock file.
+/// The extra files that must keep existing if a member uses a log directory: both link files, and that directory's lock file.
 pub(crate) fn known_files(data: &Path, log_dir: &Path) -> [KnownFile; 3] {
     let (link, owner) = (data.join(RAFT), log_dir.join(OWNER));
     [KnownFile::any_at(&link), KnownFile::any_at(&owner), KnownFile::lock_of(log_dir)]
 }
 
-/// The absolute path of a folder. Symbolic links are resolved in the leading part of the path that already exists.
-fn resolve(folder: &Path) -> Result<PathBuf, Fault> {
-    let absolute = path::absolute(folder).map_err(lmdb::cannot("find the directory", folder))?;
+/// The absolute path of a directory. Symbolic links are resolved in the leading part of the path that already exists.
+fn resolve(dir: &Path) -> Result<PathBuf, Fault> {
+    let absolute = path::absolute(dir).map_err(lmdb::cannot("find the directory", dir))?;
     let real = absolute.ancestors().find_map(|above| {
         let (real, rest) = (above.canonicalize().ok()?, absolute.strip_prefix(above).ok()?);
         Some(real.components().chain(rest.components()).collect())

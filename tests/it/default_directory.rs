@@ -28,13 +28,13 @@ fn a_second_working_directory_is_refused_unless_it_has_data_or_a_directory_is_ch
         return count_starts();
     }
     let root = tempfile::tempdir().unwrap();
-    let start = |folder: &str, home: &Path, variables: &[(&str, &str)]| {
-        let folder = root.path().join(folder);
-        std::fs::create_dir_all(&folder).unwrap();
+    let start = |dir: &str, home: &Path, variables: &[(&str, &str)]| {
+        let dir = root.path().join(dir);
+        std::fs::create_dir_all(&dir).unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args([std::thread::current().name().unwrap(), "--exact", "--nocapture"]);
         command.env_clear().env(IS_CHILD, "").env("QUORATE_SOLO", "true").env("HOME", home);
-        let output = command.envs(variables.iter().copied()).current_dir(folder).output().unwrap();
+        let output = command.envs(variables.iter().copied()).current_dir(dir).output().unwrap();
         String::from_utf8(output.stderr).unwrap()
     };
     let home = &root.path().join("home");

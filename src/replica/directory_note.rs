@@ -1,4 +1,4 @@
-//! What a replica with an anchor leaves for the next process on its folder, in case it crashes.
+//! What a replica with an anchor leaves for the next process on its directory, in case it crashes.
 //!
 //! The file `PROCESS` has a CRC-32C, and then the fields. A shutdown removes it. It is not synced,
 //! because a missing note only makes the next start slower.
@@ -27,7 +27,7 @@ use tokio::time::timeout;
 const SESSIONS_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct FolderNote {
+pub(super) struct DirectoryNote {
     /// The incarnation of the member. The other fields do not hold for another one.
     pub(super) incarnation: u64,
     /// The checksum of the address at which the process has reached the store.
@@ -35,7 +35,7 @@ pub(super) struct FolderNote {
     pub(super) sessions: Vec<LeaseId>,
 }
 
-layout!(struct FolderNote { incarnation, store, sessions });
+layout!(struct DirectoryNote { incarnation, store, sessions });
 
 /// Reads the note of the previous process, and keeps this one's current.
 pub(super) struct NoteWriter {
@@ -44,33 +44,34 @@ pub(super) struct NoteWriter {
     /// Whether an earlier process of the member has been ready with the same address of the store.
     /// An outage is then no sign of a wrong address.
     pub(super) knows_store: bool,
-    written: Option<FolderNote>,
+    written: Option<DirectoryNote>,
     /// At most one write. The driver does not wait for it, because the disk may hang.
     writing: Tasks,
 }
 
 impl NoteWriter {
-    pub(super) fn new(folder: &Path, store: u32) -> Self {
-        let file = Arc::new(Mutex::new(NoteFile::in_folder(folder)));
+    pub(super) fn new(dir: &Path, store: u32) -> Self {
+        let file = Arc::new(Mutex::new(NoteFile::in_directory(dir)));
         Self { file, store, knows_store: false, written: None, writing: Tasks::default() }
     }
 
-    pub(super) async fn read(&self) -> Result<Option<FolderNote>> {
+    pub(super) async fn read(&self) -> Result<Option<DirectoryNote>> {
         let file = Arc::clone(&self.file);
         run_blocking(move || file.lock().ignore_poison().read()).await
     }
 
-    /// The folder has had `note`, and its member has started with this `incarnation`.
-    pub(super) fn resume(&mut self, note: Option<FolderNote>, incarnation: Option<u64>) {
-        let fits =
-            |note: &FolderNote| note.store == self.store && Some(note.incarnation) == incarnation;
+    /// The directory has had `note`, and its member has started with this `incarnation`.
+    pub(super) fn resume(&mut self, note: Option<DirectoryNote>, incarnation: Option<u64>) {
+        let fits = |note: &DirectoryNote| {
+            note.store == self.store && Some(note.incarnation) == incarnation
+        };
         self.knows_store = note.as_ref().is_some_and(fits);
         self.written = note;
     }
 
     pub(super) fn update(&mut self, incarnation: u64, clients: &RuntimeHandle) {
         let sessions = clients.live_leases(SESSIONS_MAX);
-        self.write(Some(FolderNote { incarnation, store: self.store, sessions }));
+        self.write(Some(DirectoryNote { incarnation, store: self.store, sessions }));
     }
 
     /// Tells the next process that this one has shut down. Waits for `limit` for each write.
@@ -80,7 +81,7 @@ impl NoteWriter {
         _ = timeout(limit, self.writing.join_next()).await;
     }
 
-    fn write(&mut self, note: Option<FolderNote>) {
+    fn write(&mut self, note: Option<DirectoryNote>) {
         self.writing.try_join_next();
         if self.writing.is_empty() && self.written != note {
             self.written.clone_from(&note);
@@ -101,8 +102,8 @@ struct NoteFile {
 }
 
 impl NoteFile {
-    fn in_folder(folder: &Path) -> Self {
-        Self { path: folder.join("PROCESS"), locked: None, owner: process::id() }
+    fn in_directory(dir: &Path) -> Self {
+        Self { path: dir.join("PROCESS"), locked: None, owner: process::id() }
     }
 
     fn lock(&mut self, creates: bool) -> Option<&File> {
@@ -113,7 +114,7 @@ impl NoteFile {
         self.locked.as_ref()
     }
 
-    fn read(&mut self) -> Option<FolderNote> {
+    fn read(&mut self) -> Option<DirectoryNote> {
         let mut file = self.lock(false)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).ok()?;
@@ -121,11 +122,11 @@ impl NoteFile {
         if checksum(file, fields)? != *found {
             return None;
         }
-        FolderNote::from_bytes(fields.to_vec().into()).ok()
+        DirectoryNote::from_bytes(fields.to_vec().into()).ok()
     }
 
     /// Removes the file if there is no `note`. Returns `None` after a failure.
-    fn write(&mut self, note: Option<&FolderNote>) -> Option<()> {
+    fn write(&mut self, note: Option<&DirectoryNote>) -> Option<()> {
         let file = self.lock(note.is_some())?;
         let Some(fields) = note.map(Layout::to_bytes) else {
             return std::fs::remove_file(&self.path).ok();
@@ -159,12 +160,12 @@ mod tests {
 
     #[test]
     fn the_note_of_a_running_process_and_a_copied_note_are_not_read() {
-        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let [mut own, mut copy] = folders.each_ref().map(|it| NoteFile::in_folder(it.path()));
-        let note = FolderNote { incarnation: 1, store: 2, sessions: vec![3.into()] };
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [mut own, mut copy] = dirs.each_ref().map(|it| NoteFile::in_directory(it.path()));
+        let note = DirectoryNote { incarnation: 1, store: 2, sessions: vec![3.into()] };
         own.write(Some(&note)).unwrap();
         std::fs::copy(&own.path, &copy.path).unwrap();
-        let mut next = NoteFile::in_folder(folders[0].path());
+        let mut next = NoteFile::in_directory(dirs[0].path());
         assert_eq!([next.read(), copy.read()], [None, None]);
 
         // A cloned file shares its lock in the same way as that of a forked child.

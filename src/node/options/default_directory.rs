@@ -9,22 +9,22 @@
 
 use super::bad_option;
 use crate::error::Result;
-use crate::lmdb::{private_file, private_folder};
+use crate::lmdb::{private_directory, private_file};
 use crate::util::erased::spawn_blocking;
 use std::env;
 use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 
 /// The data directory of a solo service that has chosen none.
-pub(crate) struct DefaultFolder {
+pub(crate) struct DefaultDirectory {
     pub(super) service: String,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
-impl DefaultFolder {
+impl DefaultDirectory {
     /// Fails if the directory is new, and the service has one in another place.
     pub(crate) async fn claim(self) -> Result<()> {
-        let Some(notes) = notes_folder() else { return Ok(()) };
+        let Some(notes) = notes_directory() else { return Ok(()) };
         let service = self.service.clone();
         match spawn_blocking(move || self.note_in(&notes)).await {
             Ok(Ok(Some(other))) => Err(bad_option(format!(
@@ -40,8 +40,8 @@ impl DefaultFolder {
 
     /// Returns the other directory, if this one must not be made.
     fn note_in(&self, notes: &Path) -> io::Result<Option<PathBuf>> {
-        let own = std::path::absolute(&self.folder)?;
-        private_folder().recursive(true).create(notes)?;
+        let own = std::path::absolute(&self.dir)?;
+        private_directory().recursive(true).create(notes)?;
         let mut options = private_file();
         let mut note =
             options.read(true).write(true).create(true).open(notes.join(&self.service))?;
@@ -51,7 +51,7 @@ impl DefaultFolder {
         if noted.is_dir() {
             return Ok((!own.is_dir()).then_some(noted));
         }
-        private_folder().recursive(true).create(&own)?;
+        private_directory().recursive(true).create(&own)?;
         note.set_len(0)?;
         note.rewind()?;
         note.write_all(own.to_string_lossy().as_bytes())?;
@@ -59,7 +59,7 @@ impl DefaultFolder {
     }
 }
 
-fn notes_folder() -> Option<PathBuf> {
+fn notes_directory() -> Option<PathBuf> {
     let chosen = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let state = chosen.or_else(|| Some(env::home_dir()?.join(".local/state")))?;
     Some(state.join("quorate/solo"))

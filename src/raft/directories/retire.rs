@@ -1,4 +1,4 @@
-//! Takes the files of a member out of its folders, so that a new member can start there.
+//! Takes the files of a member out of its directories, so that a new member can start there.
 //!
 //! ```text
 //! raft, CURRENT, state-… ── rename, one by one ──▶ retiring/ ── rename ─┬─▶ retired-<time>/   is kept
@@ -6,10 +6,10 @@
 //!                                                                       └─▶ discarded/        is deleted
 //! ```
 //!
-//! A log folder of its own is treated in the same way. A retired folder is a complete data folder, which `quorate
+//! A log directory of its own is treated in the same way. A retired directory is a complete data directory, which `quorate
 //! recover` can read.
 //!
-//! Invariant: `retiring` exists in the data folder from before the first rename until after the last. So the next start
+//! Invariant: `retiring` exists in the data directory from before the first rename until after the last. So the next start
 //! recognizes an interrupted retirement, and completes it without deleting anything.
 
 use super::log_files::{remove, rename};
@@ -23,8 +23,8 @@ const RETIRING: &str = "retiring";
 /// A file in `retiring`, so that the next start does not take foreign files for the group's own.
 const FOREIGN: &str = "FOREIGN";
 const DISCARDED: &str = "discarded";
-/// The files of a member in a log folder of its own.
-const OF_LOG_FOLDER: [&str; 2] = ["OWNER", "raft-log"];
+/// The files of a member in a log directory of its own.
+const OF_LOG_DIRECTORY: [&str; 2] = ["OWNER", "raft-log"];
 
 /// What becomes of the files of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub(crate) enum Disposal {
     Delete,
 }
 
-/// Empties the folders of a stopped member. Returns the folder that has its files now, if they are kept. The caller
-/// holds the lock of the data folder.
+/// Empties the directories of a stopped member. Returns the directory that has its files now, if they are kept. The caller
+/// holds the lock of the data directory.
 pub(crate) fn retire(
     data: &Path,
     log_dir: Option<&Path>,
@@ -49,12 +49,12 @@ pub(crate) fn retire(
         Disposal::Delete => DISCARDED.to_owned(),
     };
     if disposal == Disposal::KeepForeign {
-        lmdb::make_folder(&data.join(RETIRING))?;
+        lmdb::make_directory(&data.join(RETIRING))?;
         lmdb::replace_file(&data.join(RETIRING).join(FOREIGN), b"")?;
     }
     gather(data, Generations::files_of_member(data)?)?;
     if let Some(log_dir) = log_dir {
-        let files = OF_LOG_FOLDER.iter().filter(|name| log_dir.join(name).exists());
+        let files = OF_LOG_DIRECTORY.iter().filter(|name| log_dir.join(name).exists());
         let files: Vec<String> = files.map(|name| (*name).to_owned()).collect();
         if !files.is_empty() || log_dir.join(RETIRING).exists() {
             gather(log_dir, files)?;
@@ -66,20 +66,20 @@ pub(crate) fn retire(
     Ok((disposal != Disposal::Delete).then(|| data.join(name)))
 }
 
-/// Deletes all but the newest `count` retired folders in `folder`.
-pub(crate) fn keep_newest(folder: &Path, count: usize) -> Result<(), Fault> {
-    let times = retirements(folder)?;
-    times.iter().rev().skip(count).try_for_each(|it| remove(&folder.join(format!("retired-{it}"))))
+/// Deletes all but the newest `count` retired directories in `dir`.
+pub(crate) fn keep_newest(dir: &Path, count: usize) -> Result<(), Fault> {
+    let times = retirements(dir)?;
+    times.iter().rev().skip(count).try_for_each(|it| remove(&dir.join(format!("retired-{it}"))))
 }
 
-/// The newest retired folder in `folder`, if that can be listed.
-pub(crate) fn newest(folder: &Path) -> Option<PathBuf> {
-    retirements(folder).ok()?.last().map(|time| folder.join(format!("retired-{time}")))
+/// The newest retired directory in `dir`, if that can be listed.
+pub(crate) fn newest(dir: &Path) -> Option<PathBuf> {
+    retirements(dir).ok()?.last().map(|time| dir.join(format!("retired-{time}")))
 }
 
-/// The times in the names of the retired folders in `folder`, the oldest first.
-fn retirements(folder: &Path) -> Result<Vec<u64>, Fault> {
-    let entries = std::fs::read_dir(folder).map_err(lmdb::cannot("list", folder))?.flatten();
+/// The times in the names of the retired directories in `dir`, the oldest first.
+fn retirements(dir: &Path) -> Result<Vec<u64>, Fault> {
+    let entries = std::fs::read_dir(dir).map_err(lmdb::cannot("list", dir))?.flatten();
     let time =
         |it: std::fs::DirEntry| it.file_name().to_str()?.strip_prefix("retired-")?.parse().ok();
     let mut times: Vec<u64> = entries.filter_map(time).collect();
@@ -87,34 +87,34 @@ fn retirements(folder: &Path) -> Result<Vec<u64>, Fault> {
     Ok(times)
 }
 
-/// Whether the data folder has no file of a member.
+/// Whether the data directory has no file of a member.
 pub(crate) fn is_empty(data: &Path) -> Result<bool, Fault> {
     Ok(Generations::files_of_member(data)?.is_empty())
 }
 
-/// Completes a retirement that a crash has interrupted. The caller holds the lock of the data folder.
+/// Completes a retirement that a crash has interrupted. The caller holds the lock of the data directory.
 pub(crate) fn complete(data: &Path, log_dir: Option<&Path>) -> Result<(), Fault> {
     delete_discarded(data, log_dir)?;
     if data.join(RETIRING).join(FOREIGN).exists() {
-        let folder = retire(data, log_dir, Disposal::KeepForeign)?.unwrap_or_default();
-        tracing::error!("the data directory is not used, and is set aside in {}", folder.display());
+        let dir = retire(data, log_dir, Disposal::KeepForeign)?.unwrap_or_default();
+        tracing::error!("the data directory is not used, and is set aside in {}", dir.display());
     } else if data.join(RETIRING).exists() {
         retire(data, log_dir, Disposal::Keep)?;
     }
     Ok(())
 }
 
-/// Moves files of `folder` into its subfolder `retiring`.
-fn gather(folder: &Path, names: Vec<String>) -> Result<(), Fault> {
-    let retiring = folder.join(RETIRING);
-    lmdb::make_folder(&retiring)?;
-    lmdb::sync_folder(folder)?;
+/// Moves files of `dir` into its subdirectory `retiring`.
+fn gather(dir: &Path, names: Vec<String>) -> Result<(), Fault> {
+    let retiring = dir.join(RETIRING);
+    lmdb::make_directory(&retiring)?;
+    lmdb::sync_directory(dir)?;
     for name in names {
-        rename(&folder.join(&name), &retiring.join(&name))?;
+        rename(&dir.join(&name), &retiring.join(&name))?;
     }
-    lmdb::sync_folder(folder)
+    lmdb::sync_directory(dir)
 }
 
 fn delete_discarded(data: &Path, log_dir: Option<&Path>) -> Result<(), Fault> {
-    log_dir.into_iter().chain([data]).try_for_each(|folder| remove(&folder.join(DISCARDED)))
+    log_dir.into_iter().chain([data]).try_for_each(|dir| remove(&dir.join(DISCARDED)))
 }

@@ -1,11 +1,11 @@
-//! The small file that ties a data folder and a separate log folder to each other. Both folders have a copy.
+//! The small file that ties a data directory and a separate log directory to each other. Both directories have a copy.
 //!
-//! It is text, so that an operator can read where the other folder was:
+//! It is text, so that an operator can read where the other directory was:
 //!
 //! ```text
 //! quorate log link 1           the version of this format
 //! crc32c 5d2a07c1              of all that follows
-//! token 3f0c…                  random, drawn when the log folder is first used
+//! token 3f0c…                  random, drawn when the log directory is first used
 //! starts 12
 //! data "/var/lib/jobs"         for messages only
 //! log /mnt/fast/jobs           the bytes of the path, up to the final line break
@@ -21,15 +21,15 @@ use std::{fs, io, str};
 const MAGIC: &str = "quorate log link ";
 const VERSION: &str = "1";
 
-/// The content of the link file, which pairs a data folder with its separate log folder.
+/// The content of the link file, which pairs a data directory with its separate log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogLink {
     pub(super) token: u128,
-    /// How often the member has started with both folders. An older copy of a folder has a lower number.
+    /// How often the member has started with both directories. An older copy of a directory has a lower number.
     pub(super) starts: u64,
-    /// The path of the data folder at the last start, in quotes. It is used only in messages.
+    /// The path of the data directory at the last start, in quotes. It is used only in messages.
     pub(super) data: String,
-    /// The log folder at the last start.
+    /// The log directory at the last start.
     pub(super) log_dir: PathBuf,
 }
 

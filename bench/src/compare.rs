@@ -12,8 +12,8 @@
 use crate::group::{Column, Group, Settings, Side};
 use crate::job::Sample;
 use crate::measure::{Outcome, measure, p50_ms, prepare};
-use crate::meter::histogram;
 use crate::plan::{Plan, Scale, Station, plans};
+use crate::recorder::histogram;
 use crate::report::{Column as Cell, Figure, Latency, Ratio, Ratios, Row};
 use crate::store::Result;
 use indicatif::{ProgressBar, ProgressStyle};

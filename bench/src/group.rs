@@ -10,8 +10,8 @@
 
 use crate::etcd::server as etcd;
 use crate::job::{Act, Job, Place, Reply, Sample};
-use crate::meter::monotonic_ns;
 use crate::proc::{self, Memory};
+use crate::recorder::monotonic_ns;
 use crate::role::Role;
 use crate::store::{Result, Store};
 use bytes::Bytes;

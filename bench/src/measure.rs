@@ -2,11 +2,11 @@
 
 use crate::group::{Column, Group, Side, load};
 use crate::job::{Act, Job, Load, Place, Sample};
-use crate::meter::histogram;
 use crate::plan::{Cost, Plan, Scale, Task};
+use crate::recorder::histogram;
 use crate::report::Figure;
 use crate::store::Result;
-use crate::{meter::monotonic_ns, plan};
+use crate::{plan, recorder::monotonic_ns};
 use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::sleep;

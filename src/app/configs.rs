@@ -7,7 +7,7 @@ use crate::client::Session;
 use crate::error::{ErrorKind, Result};
 use crate::recipes::config::{ConfigUse, defaults_prefix, reports_prefix};
 use crate::util::backoff::Backoff;
-use crate::util::meters::{GaugeMeter, Metric};
+use crate::util::metrics::{GaugeMetric, Metric};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, select_biased, stream};
 use std::collections::HashMap;
@@ -86,7 +86,7 @@ impl App {
 
     /// Logs each time that the configurations begin to block the service, and keeps the metric.
     pub(super) async fn log_blocking_configs(self) {
-        let blocked = GaugeMeter::new(&self.client().metric_store(), BLOCKED, &[]);
+        let blocked = GaugeMetric::new(&self.client().metric_store(), BLOCKED, &[]);
         let mut changes = self.0.configs.table.subscribe();
         loop {
             _ = changes.wait_for(|table| !table.blocking.is_empty()).await;

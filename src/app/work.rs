@@ -10,7 +10,7 @@ use super::work_states::{WorkRow, labels};
 use crate::client::Session;
 use crate::error::{AnyError, Error, ErrorKind, Reason, Result, with_causes};
 use crate::recipes::config::IN_WORK;
-use crate::recipes::job::register_job_meters;
+use crate::recipes::job::register_job_metrics;
 use crate::recipes::work_reports::WorkKind;
 use crate::recipes::{Job, JobRun, Leadership, Schedule, Shard};
 use crate::types::shown_name;
@@ -222,7 +222,7 @@ impl App {
         let kind = work.kind();
         let is_ended = self.0.work.add(&name, kind);
         if kind == WorkKind::Job {
-            register_job_meters(&self.client().metric_store(), &name);
+            register_job_metrics(&self.client().metric_store(), &name);
         }
         let row = Arc::new(self.add_work_row(kind, &name));
         let is_of_start = self.0.configs.is_starting() && !self.0.work_states.has_any_begun();

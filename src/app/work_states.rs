@@ -7,7 +7,7 @@
 use super::attempts::{Attempts, RESTART_TIME};
 use super::watchdog::WatchedTask;
 use crate::recipes::work_reports::{WorkKind, WorkReport, WorkState, reported_name, shortened};
-use crate::util::meters::{GaugeMeter, Metric, MetricStore, RaisedGauge};
+use crate::util::metrics::{GaugeMetric, Metric, MetricStore, RaisedGauge};
 use crate::util::poison::IgnorePoison;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -91,7 +91,7 @@ struct WorkSample {
 
 /// Adds 1 to a series while it is set. Two rows can share a series.
 struct FlagGauge {
-    meter: GaugeMeter,
+    metric: GaugeMetric,
     raised: Option<RaisedGauge>,
 }
 
@@ -113,7 +113,7 @@ pub(super) struct RunningJob<'a>(&'a WorkRow);
 
 impl WorkStates {
     pub(super) fn add(self: Arc<Self>, store: &MetricStore, kind: WorkKind, name: &str) -> WorkRow {
-        let gauge = |metric| GaugeMeter::new(store, metric, &labels(kind, name));
+        let gauge = |metric| GaugeMetric::new(store, metric, &labels(kind, name));
         let work = LocalWork {
             kind,
             task: None,
@@ -123,8 +123,8 @@ impl WorkStates {
             overdue_at: None,
             sample: None,
             _declared: gauge(DECLARED).raise(),
-            running: FlagGauge { meter: gauge(RUNNING), raised: None },
-            stalled: FlagGauge { meter: gauge(STALLED), raised: None },
+            running: FlagGauge { metric: gauge(RUNNING), raised: None },
+            stalled: FlagGauge { metric: gauge(STALLED), raised: None },
             name: reported_name(name),
         };
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
@@ -289,7 +289,7 @@ impl WorkSample {
 impl FlagGauge {
     fn set(&mut self, is_set: bool) {
         if is_set != self.raised.is_some() {
-            self.raised = is_set.then(|| self.meter.raise());
+            self.raised = is_set.then(|| self.metric.raise());
         }
     }
 }

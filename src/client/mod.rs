@@ -109,7 +109,7 @@ pub use versions::{KeyVersions, VersionsRead};
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
 
-use crate::util::meters::MetricStore;
+use crate::util::metrics::MetricStore;
 use outage::Diagnosis;
 use router::Router;
 use runtime::{ForkSafe, RuntimeHandle};

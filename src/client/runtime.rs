@@ -40,7 +40,7 @@ use crate::error::{Error, Reason};
 use crate::types::LeaseId;
 use crate::util::backoff::random;
 use crate::util::erased::{SyncBoxFuture, Tasks};
-use crate::util::meters::MetricStore;
+use crate::util::metrics::MetricStore;
 use crate::util::poison::IgnorePoison;
 use std::collections::BTreeSet;
 use std::fmt;

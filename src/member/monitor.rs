@@ -18,8 +18,8 @@ use super::space::log_limits::DiskSpeed;
 use crate::logging::LoggedCondition;
 use crate::raft::log::LogStore;
 use crate::raft::state::hash_checkpoints::Verdict;
-use crate::telemetry::meters::Meters;
-use crate::telemetry::meters::names::{Count, Gauged, Labelled};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::names::{Count, Gauged, Labelled};
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
 use crate::util::erased::Tasks;
 use crate::util::vec_map::{VecMap, VecSet};
@@ -115,7 +115,7 @@ impl Monitor {
         self.context.observation.revision_times.note(self.context.progress().revision, is_ready);
         self.context.client_backups.drop_idle();
         self.context.observation.slow_requests.log_queued();
-        if Meters::ARE_ON {
+        if Metrics::ARE_ON {
             self.set_gauges();
             self.count_watches();
         }
@@ -156,7 +156,7 @@ impl Monitor {
         if let Some((leader, term)) = now {
             self.report(GroupEvent::LeaderFound { leader: leader.into(), term });
             if std::mem::replace(&mut self.counted_term, term) != term {
-                context.state.meters.count(Count::LeaderChanges, 1);
+                context.state.metrics.count(Count::LeaderChanges, 1);
             }
         }
     }
@@ -205,7 +205,7 @@ impl Monitor {
     fn report_alarms(&mut self) {
         let before = self.context.observation.events.alarms();
         let now = self.alarms(&before);
-        let (context, meters) = (&self.context, &self.context.state.meters);
+        let (context, metrics) = (&self.context, &self.context.state.metrics);
         let all: VecSet<Alarm> = before.iter().chain(now.iter()).copied().collect();
         for alarm in all {
             if before.contains(&alarm) == now.contains(&alarm) {
@@ -216,7 +216,7 @@ impl Monitor {
                 false => GroupEvent::AlarmCleared { alarm },
             });
             let raised = now.iter().filter(|other| other.name() == alarm.name()).count();
-            meters.labelled(Labelled::Alarms { name: alarm.name(), raised });
+            metrics.labelled(Labelled::Alarms { name: alarm.name(), raised });
         }
         // Log only the quota alarm here. The other alarms are logged by the code that detects their conditions.
         if !now.iter().any(|alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. })) {
@@ -273,14 +273,14 @@ impl Monitor {
     }
 
     fn count_watches(&self) {
-        let (watches, meters) = (self.context.state.watches.load(), &self.context.state.meters);
-        meters.set(Gauged::Watches, watches.all);
-        meters.set(Gauged::WatchesBehind, watches.behind);
-        meters.set(Gauged::WatchLag, watches.lag);
+        let (watches, metrics) = (self.context.state.watches.load(), &self.context.state.metrics);
+        metrics.set(Gauged::Watches, watches.all);
+        metrics.set(Gauged::WatchesBehind, watches.behind);
+        metrics.set(Gauged::WatchLag, watches.lag);
     }
 
     fn set_gauges(&self) {
-        let (status, meters) = (self.context.status(), &self.context.state.meters);
+        let (status, metrics) = (self.context.status(), &self.context.state.metrics);
         let health = status.health.as_ref();
         let is_lost = |problem: &Problem| matches!(problem, Problem::MajorityLost { .. });
         for (gauge, value) in [
@@ -301,17 +301,17 @@ impl Monitor {
             (Gauged::ClientConnections, self.context.observation.loads.slots.used() as u64),
             (Gauged::MajorityLost, health.is_some_and(|it| it.problems.iter().any(is_lost)).into()),
         ] {
-            meters.set(gauge, value);
+            metrics.set(gauge, value);
         }
         match &self.context.deployment {
             Some(deployment) => deployment.set_gauges(&self.context),
-            None => Gauged::OF_DEPLOYMENT.into_iter().for_each(|gauge| meters.set(gauge, 0)),
+            None => Gauged::OF_DEPLOYMENT.into_iter().for_each(|gauge| metrics.set(gauge, 0)),
         }
-        meters.count_up_to(Count::Committed, status.committed_index.unwrap_or(0));
-        meters.count_up_to(Count::Applied, status.applied_index.unwrap_or(0));
+        metrics.count_up_to(Count::Committed, status.committed_index.unwrap_or(0));
+        metrics.count_up_to(Count::Applied, status.applied_index.unwrap_or(0));
         let (received, sent) = self.traffic.take();
-        meters.count(Count::ClientReceived, received);
-        meters.count(Count::ClientSent, sent);
+        metrics.count(Count::ClientReceived, received);
+        metrics.count(Count::ClientSent, sent);
     }
 }
 
@@ -321,21 +321,21 @@ impl Drop for Monitor {
     fn drop(&mut self) {
         // Report membership changes since the last inspection, which would otherwise be lost.
         self.report_members();
-        let meters = &self.context.state.meters;
+        let metrics = &self.context.state.metrics;
         for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady, Gauged::MajorityLost] {
-            meters.set(gauge, 0);
+            metrics.set(gauge, 0);
         }
         // A replica lives on, as a client or as another member. Its old figures would distort those of the group.
         if self.context.is_outlived_by_process() {
             let of_member = [Gauged::Voters, Gauged::Quorum, Gauged::IsLearner];
             for gauge in of_member.into_iter().chain(Gauged::OF_DEPLOYMENT) {
-                meters.set(gauge, 0);
+                metrics.set(gauge, 0);
             }
         }
         // Clear the gauges of the alarms. If the member is started again in this process, its new monitor knows nothing
         // of these alarms, and would never clear them.
         for alarm in self.context.observation.events.alarms() {
-            meters.labelled(Labelled::Alarms { name: alarm.name(), raised: 0 });
+            metrics.labelled(Labelled::Alarms { name: alarm.name(), raised: 0 });
         }
         // Report a failure that `look` has not seen yet, because the application may shut a failed node down at once.
         if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {

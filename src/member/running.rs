@@ -155,8 +155,8 @@ impl RaftMember {
             if name.is_empty() {
                 name = format!("{:032x}", identity.group);
             }
-            state.meters.register(&name, identity.node);
-            log.measure_with(state.meters.clone());
+            state.metrics.register(&name, identity.node);
+            log.measure_with(state.metrics.clone());
             let level = GroupLevel::new(Arc::clone(&state), level);
             let last = log.ends().1.map(|last| last.index);
             bootstrap.store_first_entry(&log).await?;
@@ -165,7 +165,7 @@ impl RaftMember {
             let rate_limiter = RateLimiter::new(snapshot_rate);
             let source =
                 SnapshotSource { rate_limiter: rate_limiter.clone(), state: Arc::clone(&state) };
-            let connection_log = ConnectionLog::new(identity.node, timing, state.meters.clone());
+            let connection_log = ConnectionLog::new(identity.node, timing, state.metrics.clone());
             let panic = Panic::default();
             let observers = (refusals.clone(), connection_log.clone(), level.clone());
             let network = Network::new(

@@ -78,7 +78,7 @@ impl NodeOptions {
                         .with_timer(runtime.timer());
                     client_runtime
                         .metric_store()
-                        .include(running.member.context.state.meters.store());
+                        .include(running.member.context.state.metrics.store());
                     let batches = Gateway::for_batches(Arc::clone(&running.member.context));
                     let writes = SharedWrites::batching(
                         Service::new(batches),

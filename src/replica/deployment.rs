@@ -17,7 +17,7 @@ use crate::member::requests::forwarding::Attempt;
 use crate::member::requests::gateway::Gateway;
 use crate::member::requests::measurements::WriteProgress;
 use crate::raft::Payload;
-use crate::telemetry::meters::names::Gauged;
+use crate::telemetry::metrics::names::Gauged;
 use crate::types::{Alarm, LeaseId, Problem};
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
@@ -180,7 +180,7 @@ impl Deployment for Roster {
             (Gauged::AnchorUsed, usage.map_or(0, |usage| usage.bytes)),
             (Gauged::AnchorLimit, usage.map_or(0, |usage| usage.bytes_max)),
         ] {
-            context.state.meters.set(gauge, value);
+            context.state.metrics.set(gauge, value);
         }
     }
 }

@@ -5,10 +5,10 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`meters`] | the metrics |
+//! | [`metrics`] | the metrics of a member |
 //! | [`trace`] | carries the tracing span of a write from thread to thread |
 //! | [`audit`] | the audit log |
 
 pub(crate) mod audit;
-pub(crate) mod meters;
+pub(crate) mod metrics;
 pub(crate) mod trace;

@@ -2,7 +2,7 @@
 
 pub(crate) mod backoff;
 pub(crate) mod erased;
-pub(crate) mod meters;
+pub(crate) mod metrics;
 pub(crate) mod poison;
 pub mod text;
 pub(crate) mod vec_map;

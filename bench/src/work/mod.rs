@@ -5,7 +5,7 @@
 //! watches, leases or probes use other prefixes, so that jobs do not affect each other.
 
 use crate::job::{Act, Job, Load, Place, Sample};
-use crate::meter::{Caller, Meter, histogram, monotonic_ns};
+use crate::recorder::{Caller, Recorder, histogram, monotonic_ns};
 use crate::store::{Held, Result, Session, Store, Watch};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -115,15 +115,15 @@ impl<S: Store> Worker<S> {
     // ------------------------------------------------------------------------------------------- keys and values
 
     async fn load(&self, load: Load) -> Sample {
-        let meter = Meter::new(millis(load.warm_ms), millis(load.run_ms));
+        let recorder = Recorder::new(millis(load.warm_ms), millis(load.run_ms));
         let value = value(load.value_bytes);
         let mut callers = JoinSet::new();
         for index in 0..load.callers {
-            let (store, caller) = (self.store(index, load.place), meter.caller());
+            let (store, caller) = (self.store(index, load.place), recorder.caller());
             callers.spawn(act_again(store, caller, load.act, load.keys, value.clone()));
         }
         callers.join_all().await;
-        meter.sample()
+        recorder.sample()
     }
 
     async fn fill(&self, from: u64, to: u64, value_bytes: usize) -> Result<Sample> {
@@ -155,11 +155,11 @@ impl<S: Store> Worker<S> {
         let mut order: Vec<u64> = (from..to).collect();
         fastrand::shuffle(&mut order);
         let (order, next) = (Arc::new(order), Arc::new(AtomicU64::new(0)));
-        let (value, meter) = (value(value_bytes), Meter::new(Duration::ZERO, DAY));
+        let (value, recorder) = (value(value_bytes), Recorder::new(Duration::ZERO, DAY));
         let began = Instant::now();
         let mut tasks = JoinSet::new();
         for index in 0..callers {
-            let (store, mut caller) = (self.store(index, Place::Spread), meter.caller());
+            let (store, mut caller) = (self.store(index, Place::Spread), recorder.caller());
             let (order, next, value) = (Arc::clone(&order), Arc::clone(&next), value.clone());
             tasks.spawn(async move {
                 while let Some(index) = order.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
@@ -170,7 +170,7 @@ impl<S: Store> Worker<S> {
             });
         }
         tasks.join_all().await;
-        Ok(Sample { seconds: began.elapsed().as_secs_f64(), ..meter.sample() })
+        Ok(Sample { seconds: began.elapsed().as_secs_f64(), ..recorder.sample() })
     }
 
     // --------------------------------------------------------------------------------------------------- watches
@@ -179,8 +179,8 @@ impl<S: Store> Worker<S> {
         let store = self.first_store();
         let prefix = Bytes::from(format!("{WATCHED}latency/"));
         let mut watch = store.watch(&prefix).await?;
-        let (meter, value) = (Meter::new(run / 5, run), value(256));
-        let mut caller = meter.caller();
+        let (recorder, value) = (Recorder::new(run / 5, run), value(256));
+        let mut caller = recorder.caller();
         for index in 0_u64.. {
             let key = Bytes::from(format!("{WATCHED}latency/{}", index % 1000));
             let began = Instant::now();
@@ -197,7 +197,7 @@ impl<S: Store> Worker<S> {
             }
         }
         drop(caller);
-        Ok(meter.sample())
+        Ok(recorder.sample())
     }
 
     async fn open_watches(&mut self, count: usize, apart: bool) -> Result<Sample> {
@@ -225,10 +225,10 @@ impl<S: Store> Worker<S> {
     }
 
     async fn fan_out(&self, putters: usize, run: Duration) -> Sample {
-        let meter = Meter::new(run / 5, run);
+        let recorder = Recorder::new(run / 5, run);
         let mut tasks = JoinSet::new();
         for index in 0..putters {
-            let (store, mut caller) = (self.store(index, Place::Spread), meter.caller());
+            let (store, mut caller) = (self.store(index, Place::Spread), recorder.caller());
             let (key, value) = (Bytes::from(format!("{WATCHED}fan/{index}")), value(256));
             tasks.spawn(async move {
                 loop {
@@ -246,7 +246,7 @@ impl<S: Store> Worker<S> {
         let seen = self.seen.load(Ordering::Relaxed) - before;
         let seconds = began.elapsed().as_secs_f64();
         tasks.join_all().await;
-        let mut sample = meter.sample();
+        let mut sample = recorder.sample();
         sample.extra.insert("puts_per_second".to_owned(), sample.per_second());
         // The result counts the events. The latencies are those of the puts.
         (sample.operations, sample.seconds) = (seen, seconds);
@@ -277,11 +277,11 @@ impl<S: Store> Worker<S> {
         if self.leases.is_empty() {
             return Err("there are no leases to keep alive".into());
         }
-        let meter = Meter::new(run / 5, run);
+        let recorder = Recorder::new(run / 5, run);
         let leases: Arc<[u64]> = self.leases.as_slice().into();
         let mut tasks = JoinSet::new();
         for index in 0..callers {
-            let (store, mut caller) = (self.store(index, place), meter.caller());
+            let (store, mut caller) = (self.store(index, place), recorder.caller());
             let leases = Arc::clone(&leases);
             tasks.spawn(async move {
                 let mut at = index;
@@ -296,7 +296,7 @@ impl<S: Store> Worker<S> {
             });
         }
         tasks.join_all().await;
-        Ok(meter.sample())
+        Ok(recorder.sample())
     }
 
     async fn expiry(&self, leases: usize, ttl: Duration) -> Result<Sample> {
@@ -343,10 +343,10 @@ impl<S: Store> Worker<S> {
             let session = self.store(index, Place::Spread).session(SESSION_TTL).await?;
             sessions.push((format!("bench-{}", index % names), session));
         }
-        let meter = Meter::new(run / 5, run);
+        let recorder = Recorder::new(run / 5, run);
         let mut tasks = JoinSet::new();
         for (name, session) in sessions {
-            let mut caller = meter.caller();
+            let mut caller = recorder.caller();
             tasks.spawn(async move {
                 loop {
                     let began = Instant::now();
@@ -359,7 +359,7 @@ impl<S: Store> Worker<S> {
             });
         }
         tasks.join_all().await.into_iter().collect::<Result>()?;
-        Ok(meter.sample())
+        Ok(recorder.sample())
     }
 
     async fn hand_over(&self, turns: usize, waited: Duration) -> Result<Sample> {

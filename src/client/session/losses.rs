@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::types::LeaseId;
-use crate::util::meters::Metric;
+use crate::util::metrics::Metric;
 use tracing::field::display;
 
 /// Why a session has ended although the application still used it.

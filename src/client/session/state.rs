@@ -28,7 +28,7 @@ use crate::client::runtime::ProcessId;
 use crate::client::sender::RequestSender;
 use crate::error::{Error, Reason, Result};
 use crate::types::{LeaseId, limits};
-use crate::util::meters::{CounterMeter, MetricStore};
+use crate::util::metrics::{CounterMetric, MetricStore};
 use crate::util::poison::IgnorePoison;
 use futures::future::{poll_fn, select};
 use std::future::Future;
@@ -58,7 +58,7 @@ pub(crate) struct SessionState {
     /// The number of this client's revocations of the lease that have no answer yet. `None` if their answers do not
     /// matter to [`Self::note_revocation`].
     open_revocations: Mutex<Option<u32>>,
-    losses: CounterMeter,
+    losses: CounterMetric,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -88,7 +88,7 @@ impl SessionState {
             last_error,
             may_be_forced_out,
             open_revocations: Mutex::default(),
-            losses: CounterMeter::new(store, LOSSES, &[]),
+            losses: CounterMetric::new(store, LOSSES, &[]),
         }
     }
 

@@ -40,7 +40,7 @@ use crate::raft::replication::network::{method, read_answer};
 use crate::raft::replication::refusals::Refusals;
 use crate::raft::state::hash_checkpoints::{HashReport, Verdict, judge};
 use crate::raft::{Membership, Peer, random_part_of};
-use crate::telemetry::meters::names::Labelled;
+use crate::telemetry::metrics::names::Labelled;
 use crate::util::erased::join_all;
 use crate::util::vec_map::VecMap;
 use crate::wire::PeerClient;
@@ -244,7 +244,7 @@ impl Peers {
             // because the answer to this call does not wait for a disk.
             if answer.is_ok() {
                 let took = sent.elapsed();
-                local.state.meters.labelled(Labelled::RoundTrip { peer: *node, took });
+                local.state.metrics.labelled(Labelled::RoundTrip { peer: *node, took });
             }
             // Record whether the call was refused: the refusal may say that the group has removed this member. A
             // learner finds that out through this call, because it sends no vote requests that could be refused.

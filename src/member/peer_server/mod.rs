@@ -22,7 +22,7 @@ use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::state::hash_checkpoints::Verdict;
 use crate::raft::state::state_machine::{SnapshotData, SnapshotMetaOf, meta};
 use crate::raft::{EntryPayload, Types, Vote, drop_in_background, run_blocking};
-use crate::telemetry::meters::names::Count;
+use crate::telemetry::metrics::names::Count;
 use crate::util::poison::IgnorePoison;
 use crate::wire::{Hello, PeerKind, PreambleStatus};
 use bytes::Bytes;
@@ -108,14 +108,14 @@ impl PeerServer {
         if kind == PeerKind::Snapshot {
             self.context.leader.note_snapshot();
         }
-        let meters = &self.context.state.meters;
-        meters.count(Count::PeerReceived, body.len() as u64);
+        let metrics = &self.context.state.metrics;
+        metrics.count(Count::PeerReceived, body.len() as u64);
         let answer = match (kind, number) {
             (PeerKind::Raft, method::APPEND) => self.append(from, body).await,
             // Box the large future that handles rare messages. Otherwise the future of each append would be as large.
             _ => self.rare_call(kind, from, number, body).boxed().await,
         };
-        answer.inspect(|answer| meters.count(Count::PeerSent, answer.len() as u64))
+        answer.inspect(|answer| metrics.count(Count::PeerSent, answer.len() as u64))
     }
 
     async fn rare_call(
@@ -423,7 +423,7 @@ impl PeerServer {
             return Err(malformed("snapshot: its last entry is of a later leader than its sender"));
         }
         point(Point::SnapshotValid);
-        self.context.state.meters.count(Count::SnapshotsReceived, 1);
+        self.context.state.metrics.count(Count::SnapshotsReceived, 1);
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(loaded) };
         let answer = calls::install_full_snapshot(&self.context.raft, vote, snapshot).await;
         answer.map(|answer| answer.vote.to_bytes()).map_err(|_| self.context.stopped())

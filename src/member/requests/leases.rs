@@ -12,7 +12,7 @@ use crate::fault::{Point, point};
 use crate::member::leases::gathered::{RenewalSender, TIME_LEFT_MIN};
 use crate::mvcc::LISTED_KEY_BYTES;
 use crate::raft::lessor::{Remaining, Renewed};
-use crate::telemetry::meters::names::Count;
+use crate::telemetry::metrics::names::Count;
 use crate::types::{LeaseId, LeaseStatus, limits};
 use crate::util::erased::Unordered;
 use futures::future::BoxFuture;
@@ -193,7 +193,7 @@ impl Gateway {
             deployment.limit_leases(self, leases, &mut results, deadline).await?;
         }
         let accepted = results.iter().filter(|renewal| renewal.is_ok()).count();
-        self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
+        self.context.state.metrics.count(Count::LeasesRenewed, accepted as u64);
         Ok(Response::KeepAlive(results))
     }
 

@@ -13,8 +13,8 @@ use crate::api::{Applied, CommandKind, EncodedProposal, Request, Response};
 use crate::error::Error;
 use crate::member::context::MemberContext;
 use crate::raft::Payload;
-use crate::telemetry::meters::Meters;
-use crate::telemetry::meters::names::{Count, Gauged, RequestKind, RequestOutcome};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::names::{Count, Gauged, RequestKind, RequestOutcome};
 use crate::telemetry::trace::{PortableSpan, WriteTrace};
 use crate::types::{OpKind, TxnOp};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ fn log_if_slow(
     if took < context.observation.slow_requests.from || kind == RequestKind::Members {
         return;
     }
-    context.state.meters.count(Count::SlowRequests, count as u64);
+    context.state.metrics.count(Count::SlowRequests, count as u64);
     let lacked_leader = context.known_leader().is_none()
         || context.leader.was_unreachable(context.leader.current().term)
         || context.leader.changed_at().elapsed() <= took;
@@ -105,7 +105,7 @@ pub(crate) fn record_immediate<T>(
 ) -> Option<Result<T, Error>> {
     // Read the clock only if metrics are on. A read of one key takes half a microsecond, and reading the clock would
     // add about 10 % to that.
-    let arrived = Meters::ARE_ON.then(Instant::now);
+    let arrived = Metrics::ARE_ON.then(Instant::now);
     let result = read();
     if result.as_ref().is_err_and(|error| error.reason().is_denial()) {
         return None;
@@ -113,7 +113,7 @@ pub(crate) fn record_immediate<T>(
     context.observation.vitals.count_requests(1);
     if let Some(arrived) = arrived {
         let outcome = RequestOutcome::of(&result);
-        context.state.meters.requests(kind_of_txn(txn), outcome, arrived.elapsed(), 1);
+        context.state.metrics.requests(kind_of_txn(txn), outcome, arrived.elapsed(), 1);
     }
     Some(result)
 }
@@ -127,7 +127,7 @@ pub(crate) fn record_invalid(context: &MemberContext, request: &Request) {
     };
     if let Some(kind) = kind {
         context.observation.vitals.count_requests(1);
-        context.state.meters.requests(kind, RequestOutcome::InvalidInput, Duration::ZERO, 1);
+        context.state.metrics.requests(kind, RequestOutcome::InvalidInput, Duration::ZERO, 1);
     }
 }
 
@@ -181,7 +181,7 @@ impl<'a> RequestRecord<'a> {
     fn record_apart(&mut self, outcome: RequestOutcome) {
         self.count = self.count.saturating_sub(1);
         self.context.observation.vitals.count_requests(1);
-        self.context.state.meters.requests(self.kind, outcome, self.times.arrived.elapsed(), 1);
+        self.context.state.metrics.requests(self.kind, outcome, self.times.arrived.elapsed(), 1);
     }
 
     fn phases(&self, now: Instant) -> Phases {
@@ -203,7 +203,7 @@ impl Drop for RequestRecord<'_> {
         let outcome = self.outcome.unwrap_or_else(|| self.times.outcome_if_dropped());
         let took = now - self.times.arrived;
         context.observation.vitals.count_requests(self.count);
-        context.state.meters.requests(self.kind, outcome, took, self.count);
+        context.state.metrics.requests(self.kind, outcome, took, self.count);
         log_if_slow(context, (self.kind, outcome), (took, self.count), || self.phases(now));
     }
 }
@@ -259,7 +259,7 @@ impl WriteRecord {
             payload
         };
         let payloads: Vec<Payload> = proposals.into_iter().map(traced).collect();
-        context.state.meters.add(Gauged::Pending, payloads.len() as f64);
+        context.state.metrics.add(Gauged::Pending, payloads.len() as f64);
         let progress = WriteProgress::default();
         Self {
             context,
@@ -286,9 +286,9 @@ impl WriteRecord {
 
     /// Records each write for which `outcome_at` returns an outcome.
     fn record(&self, outcome_at: impl Fn(usize) -> Option<RequestOutcome>) {
-        let (context, meters, now) = (&self.context, &self.context.state.meters, Instant::now());
+        let (context, metrics, now) = (&self.context, &self.context.state.metrics, Instant::now());
         let took = now - self.times.arrived;
-        meters.add(Gauged::Pending, -(self.payloads.len() as f64));
+        metrics.add(Gauged::Pending, -(self.payloads.len() as f64));
         let mut writes =
             self.payloads.iter().enumerate().filter_map(|(at, payload)| {
                 Some((kind_of_write(&payload.proposal), outcome_at(at)?))
@@ -296,10 +296,10 @@ impl WriteRecord {
         let count = if self.forwarded { 0 } else { writes.clone().count() };
         if count > 0 {
             context.observation.vitals.count_requests(count);
-            for (kind, outcome) in writes.clone().filter(|_| Meters::ARE_ON) {
-                meters.requests(kind, outcome, took, 1);
+            for (kind, outcome) in writes.clone().filter(|_| Metrics::ARE_ON) {
+                metrics.requests(kind, outcome, took, 1);
                 if outcome.is_failure_of_group() {
-                    meters.count(Count::Failed, 1);
+                    metrics.count(Count::Failed, 1);
                 }
             }
         }

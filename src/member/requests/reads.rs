@@ -12,7 +12,7 @@ use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, View};
 use crate::raft::run_blocking;
-use crate::telemetry::meters::names::RequestKind;
+use crate::telemetry::metrics::names::RequestKind;
 use crate::types::{Consistency, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};

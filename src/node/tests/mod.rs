@@ -11,7 +11,7 @@ mod large_values;
 mod levels;
 mod many_clients;
 #[cfg(feature = "metrics")]
-mod meters;
+mod metrics;
 mod operating;
 mod profiles;
 mod pushes;

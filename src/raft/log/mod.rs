@@ -43,7 +43,7 @@ use crate::api::level::Level;
 use crate::error::Fault;
 use crate::fault::{Point, point};
 use crate::lmdb::Worker;
-use crate::telemetry::meters::Meters;
+use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::Timeline;
 use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
@@ -164,7 +164,7 @@ struct SharedLog {
     /// When the writer thread began its current batch.
     writing_since: Option<Instant>,
     synced: Timeline,
-    meters: Meters,
+    metrics: Metrics,
     /// Callbacks, each with the number of the append that it waits for.
     waiting: Vec<(u64, Waiter)>,
     failed: Option<Fault>,
@@ -240,9 +240,9 @@ impl LogStore {
         }
     }
 
-    /// From now on, records the time of each sync in `meters`.
-    pub(crate) fn measure_with(&self, meters: Meters) {
-        self.shared().meters = meters;
+    /// From now on, records the time of each sync in `metrics`.
+    pub(crate) fn measure_with(&self, metrics: Metrics) {
+        self.shared().metrics = metrics;
     }
 
     /// The directory of the log's files.

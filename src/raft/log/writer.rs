@@ -17,7 +17,7 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::KnownFile;
 use crate::logging::{Library, quiet};
 use crate::raft::{Entry, LogId, Types, Vote};
-use crate::telemetry::meters::names::Timed;
+use crate::telemetry::metrics::names::Timed;
 use crate::telemetry::trace::PortableSpan;
 use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
@@ -242,7 +242,7 @@ fn timed<T>(shared: &Mutex<SharedLog>, write: impl FnOnce() -> T) -> T {
     let written = write();
     let mut shared = lock(shared);
     shared.writing_since = None;
-    shared.meters.time(Timed::LogSync, began.elapsed());
+    shared.metrics.time(Timed::LogSync, began.elapsed());
     written
 }
 

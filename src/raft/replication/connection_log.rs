@@ -8,8 +8,8 @@ use crate::error::{Error, Reason};
 use crate::logging::{Due, LoggedCondition};
 use crate::raft::Peer;
 use crate::raft::config::Timing;
-use crate::telemetry::meters::Meters;
-use crate::telemetry::meters::names::Labelled;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::names::Labelled;
 use crate::util::poison::IgnorePoison;
 use crate::util::vec_map::VecMap;
 use std::sync::{Arc, Mutex};
@@ -22,7 +22,7 @@ pub(crate) struct ConnectionLog {
     /// How long calls must keep failing before an outage is logged, so that a single late heartbeat is not logged.
     tolerance: Duration,
     members: Arc<Mutex<VecMap<u64, Link>>>,
-    meters: Meters,
+    metrics: Metrics,
 }
 
 #[derive(Debug)]
@@ -33,8 +33,8 @@ struct Link {
 }
 
 impl ConnectionLog {
-    pub(crate) fn new(own: u64, timing: Timing, meters: Meters) -> Self {
-        Self { own, tolerance: timing.election_max(), members: Arc::default(), meters }
+    pub(crate) fn new(own: u64, timing: Timing, metrics: Metrics) -> Self {
+        Self { own, tolerance: timing.election_max(), members: Arc::default(), metrics }
     }
 
     /// The members that count as unreachable: two calls to them have failed at least an election timeout apart,
@@ -53,7 +53,7 @@ impl ConnectionLog {
     pub(crate) fn called<T>(&self, member: u64, peer: &Peer, answer: &Result<T, Error>) {
         let (node, address) = (self.own, &*peer.address);
         if answer.is_err() {
-            self.meters.labelled(Labelled::FailedCall { peer: member });
+            self.metrics.labelled(Labelled::FailedCall { peer: member });
         }
         match (answer, self.note(member, answer.is_ok(), |link| &mut link.down)) {
             (Err(error), Noted::Due(Due::Begins)) => {

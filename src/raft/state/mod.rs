@@ -69,7 +69,7 @@ use crate::lmdb::{self, DirectoryLock, ScanMarker, Worker};
 use crate::mvcc::{
     Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
 };
-use crate::telemetry::meters::Meters;
+use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::Timeline;
 use crate::types::Revision;
 use crate::util::backoff::random;
@@ -180,7 +180,7 @@ pub(crate) struct State {
     /// The hashes of the state at earlier log indexes, which members compare to detect a diverged state.
     hash_checkpoints: Mutex<HashCheckpoints>,
     pub(crate) sending: TransferCounter,
-    pub(crate) meters: Meters,
+    pub(crate) metrics: Metrics,
     /// Set to cancel the Raft calls of a stopped member. Their tasks keep the log open.
     pub(crate) have_calls_ended: watch::Sender<bool>,
     /// The times at which recent log entries were committed, for the log of slow requests.
@@ -256,7 +256,7 @@ impl State {
             backups: Backups::default(),
             hash_checkpoints: Mutex::default(),
             sending: TransferCounter::default(),
-            meters: Meters::default(),
+            metrics: Metrics::default(),
             have_calls_ended: watch::Sender::new(false),
             committed: Mutex::default(),
             flushing_since: Mutex::default(),

@@ -2,7 +2,7 @@
 
 use super::handle::Config;
 use super::history::ValueHistory;
-use super::local::{ConfigMeters, LocalValue, ValueUpdater};
+use super::local::{ConfigMetrics, LocalValue, ValueUpdater};
 use super::open_configs::{ConfigRow, OpenConfigs, is_in_work};
 use super::reload::{InOutage, Patience, Reload};
 use super::rules::{ValueCheck, ValueRules};
@@ -257,7 +257,7 @@ where
     let rules = Arc::new(ValueRules::new(key, checks, options.denies_unknown));
     rules.run_checks(&default, "the default")?;
     let default = Arc::new(default);
-    let meters = ConfigMeters::new(&client.metric_store(), label);
+    let metrics = ConfigMetrics::new(&client.metric_store(), label);
     let patience = match &options.service {
         Some(service) if service.is_group_silent() => Patience::IN_KNOWN_OUTAGE,
         _ => Patience::USUAL,
@@ -270,7 +270,7 @@ where
         row
     });
     let needs_value = row.is_none() && !options.allows_fallback;
-    let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone(), row);
+    let updater = ValueUpdater::new(default.clone(), Revision::from(0), metrics.clone(), row);
     let reload = Reload {
         client: client.clone(),
         rules: rules.clone(),
@@ -302,5 +302,5 @@ where
         }
     });
     local.admit().await?;
-    Ok(Config { local, rules, history, meters, default })
+    Ok(Config { local, rules, history, metrics, default })
 }

@@ -70,11 +70,11 @@ impl<T: Send + Sync + 'static> Config<T> {
         let mut is_provisional = source.is_provisional.load(Ordering::Acquire);
         let (value, mut seen) = source.current();
         let mut built_from = Arc::downgrade(&value);
-        let meters = self.meters.of_derived();
+        let metrics = self.metrics.of_derived();
         let of_source = source.updater.upgrade();
         let row = of_source.and_then(|own| Some(own.row.as_ref()?.for_derived(type_name::<U>())));
         let mut updater = match build(&value) {
-            Ok(derived) => ValueUpdater::new(derived, seen, meters, row),
+            Ok(derived) => ValueUpdater::new(derived, seen, metrics, row),
             Err(error) => {
                 let Some(entry) = source.client.get(&self.rules.key).await? else {
                     return Err(error);
@@ -82,13 +82,13 @@ impl<T: Send + Sync + 'static> Config<T> {
                 let accept = |stored: &[u8]| build(&self.rules.decode_good(stored)?);
                 let updater = match self.history.newest_before(&entry, accept).await? {
                     Some(good) => {
-                        let updater = ValueUpdater::new(good.value, good.revision, meters, row);
+                        let updater = ValueUpdater::new(good.value, good.revision, metrics, row);
                         updater.set_may_lack_later(good.may_lack_later);
                         updater
                     }
                     None if self.history.follows_default(&entry).await? => {
                         let Ok(derived) = build(&self.default) else { return Err(error) };
-                        let updater = ValueUpdater::new(derived, 0.into(), meters, row);
+                        let updater = ValueUpdater::new(derived, 0.into(), metrics, row);
                         updater.confirm_default();
                         updater
                     }

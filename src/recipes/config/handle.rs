@@ -1,7 +1,7 @@
 //! [`Config`], through which the application reads and writes a configuration.
 
 use super::history::ValueHistory;
-use super::local::{ConfigMeters, LocalValue, ValueOrigin};
+use super::local::{ConfigMetrics, LocalValue, ValueOrigin};
 use super::rules::ValueRules;
 use crate::client::{Client, Codec, Edit, KeyTurn};
 use crate::error::{Error, ErrorKind, Reason, Result};
@@ -48,7 +48,7 @@ pub struct Config<T> {
     pub(super) local: LocalValue<T>,
     pub(super) rules: Arc<ValueRules<T>>,
     pub(super) history: Arc<ValueHistory>,
-    pub(super) meters: ConfigMeters,
+    pub(super) metrics: ConfigMetrics,
     pub(super) default: Arc<T>,
 }
 
@@ -69,7 +69,7 @@ impl<T> Clone for Config<T> {
             local: self.local.clone(),
             rules,
             history,
-            meters: self.meters.clone(),
+            metrics: self.metrics.clone(),
             default: self.default.clone(),
         }
     }

@@ -10,7 +10,7 @@ use crate::client::{Client, Task};
 use crate::error::{Error, Reason, Result};
 use crate::recipes::support::range_watch::{end_of_copy, next_change, until_end};
 use crate::types::Revision;
-use crate::util::meters::{CounterMeter, GaugeMeter, Metric, MetricStore, RaisedGauge};
+use crate::util::metrics::{CounterMetric, GaugeMetric, Metric, MetricStore, RaisedGauge};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
@@ -42,23 +42,23 @@ const STALE_SAMPLE: Duration = Duration::from_secs(1);
 const REASON_CHARS_MAX: usize = 500;
 
 #[derive(Clone)]
-pub(super) struct ConfigMeters {
+pub(super) struct ConfigMetrics {
     /// `None` without a label: the revisions of different keys would overwrite each other.
-    revision: Option<GaugeMeter>,
+    revision: Option<GaugeMetric>,
     /// `None` for a derived value, whose configuration counts already.
-    stale: Option<GaugeMeter>,
-    refusing: GaugeMeter,
-    refused: CounterMeter,
+    stale: Option<GaugeMetric>,
+    refusing: GaugeMetric,
+    refused: CounterMetric,
 }
 
-impl ConfigMeters {
+impl ConfigMetrics {
     pub(super) fn new(store: &MetricStore, name: Option<&'static str>) -> Self {
         let label = &[("config", name.unwrap_or(""))];
         Self {
-            revision: name.map(|_| GaugeMeter::new(store, REVISION, label)),
-            stale: Some(GaugeMeter::new(store, STALE, label)),
-            refusing: GaugeMeter::new(store, REFUSING, label),
-            refused: CounterMeter::new(store, REFUSED, label),
+            revision: name.map(|_| GaugeMetric::new(store, REVISION, label)),
+            stale: Some(GaugeMetric::new(store, STALE, label)),
+            refusing: GaugeMetric::new(store, REFUSING, label),
+            refused: CounterMetric::new(store, REFUSED, label),
         }
     }
 
@@ -111,7 +111,7 @@ impl ValueOrigin {
 
 pub(super) struct ValueUpdater<T> {
     sender: watch::Sender<State<T>>,
-    meters: ConfigMeters,
+    metrics: ConfigMetrics,
     /// `None` outside of a service.
     pub(super) row: Option<ConfigRow>,
     /// True while the group has not confirmed a value that was opened in an outage. A derived value
@@ -123,7 +123,7 @@ impl<T> ValueUpdater<T> {
     pub(super) fn new(
         value: Arc<T>,
         revision: Revision,
-        meters: ConfigMeters,
+        metrics: ConfigMetrics,
         row: Option<ConfigRow>,
     ) -> Self {
         let state = State {
@@ -138,9 +138,13 @@ impl<T> ValueUpdater<T> {
             refusing: None,
             stale: None,
         };
-        let updater =
-            Self { sender: watch::Sender::new(state), meters, row, is_provisional: Arc::default() };
-        updater.meter_revision(revision);
+        let updater = Self {
+            sender: watch::Sender::new(state),
+            metrics,
+            row,
+            is_provisional: Arc::default(),
+        };
+        updater.record_revision(revision);
         updater
     }
 
@@ -155,7 +159,7 @@ impl<T> ValueUpdater<T> {
                 Some(_) => origin.stored != state.stored,
                 None => origin.revision != state.status.revision,
             };
-            self.meter_revision(origin.revision);
+            self.record_revision(origin.revision);
             state.status.revision = origin.revision;
             state.stored = origin.stored;
             state.known_at = origin.known_at;
@@ -192,13 +196,13 @@ impl<T> ValueUpdater<T> {
             false => tracing::warn!(%error, "a stored value is refused; the last good one stays"),
         }
         let reason = error.to_string().chars().take(REASON_CHARS_MAX).collect();
-        self.meters.refused.increment();
+        self.metrics.refused.increment();
         self.change_silently(|state| {
             if known_at >= state.known_at {
                 state.known_at = known_at;
                 state.last_error = Some(error);
                 state.status.refused = Some(ConfigRefusal { revision, reason });
-                state.refusing.get_or_insert_with(|| self.meters.refusing.raise());
+                state.refusing.get_or_insert_with(|| self.metrics.refusing.raise());
             }
         });
     }
@@ -307,7 +311,7 @@ impl<T> ValueUpdater<T> {
     pub(super) async fn sample_staleness(&self, client: &Client) -> ! {
         // `has_stale_watches` makes the client's watches poll more often, so a program without metrics does not call it.
         while cfg!(feature = "metrics") && client.ended().is_none() {
-            self.meter_staleness(self.is_provisional() || client.has_stale_watches());
+            self.record_staleness(self.is_provisional() || client.has_stale_watches());
             client.sleep(STALE_SAMPLE).await;
         }
         pending().await
@@ -319,16 +323,16 @@ impl<T> ValueUpdater<T> {
         self.sender.send_modify(|state| state.end = Some(error));
     }
 
-    fn meter_revision(&self, revision: Revision) {
-        if let Some(meter) = &self.meters.revision {
-            meter.set(revision.get() as f64);
+    fn record_revision(&self, revision: Revision) {
+        if let Some(metric) = &self.metrics.revision {
+            metric.set(revision.get() as f64);
         }
     }
 
-    fn meter_staleness(&self, is_stale: bool) {
-        let meter = self.meters.stale.as_ref().filter(|_| is_stale);
+    fn record_staleness(&self, is_stale: bool) {
+        let metric = self.metrics.stale.as_ref().filter(|_| is_stale);
         self.change_silently(|state| {
-            state.stale = meter.map(|meter| state.stale.take().unwrap_or_else(|| meter.raise()));
+            state.stale = metric.map(|metric| state.stale.take().unwrap_or_else(|| metric.raise()));
         });
     }
 
@@ -355,7 +359,7 @@ impl<T> ValueUpdater<T> {
 impl<T> Drop for ValueUpdater<T> {
     /// The task has ended, or its runtime has. The application can go on reading a value that no longer changes.
     fn drop(&mut self) {
-        self.meter_staleness(!self.sender.is_closed());
+        self.record_staleness(!self.sender.is_closed());
     }
 }
 

@@ -15,7 +15,7 @@ use crate::client::Task;
 use crate::error::{DefaultsTo, Error, Reason, Result, Work, WorkError};
 use crate::recipes::support::session_key::SessionKey;
 use crate::types::{Compare, FencingToken};
-use crate::util::meters::RaisedGauge;
+use crate::util::metrics::RaisedGauge;
 use bytes::Bytes;
 use futures::future::select;
 use futures::{FutureExt, select_biased};

@@ -40,7 +40,7 @@ use super::support::session_key::SessionKey;
 use crate::client::{Client, Session};
 use crate::error::Result;
 use crate::types::{FencingToken, OpResult};
-use crate::util::meters::{CounterMeter, GaugeMeter, Metric};
+use crate::util::metrics::{CounterMetric, GaugeMetric, Metric};
 use bytes::Bytes;
 use eligibility::Eligibility;
 use futures::future::select;
@@ -286,9 +286,9 @@ impl Election {
     pub async fn campaign(&self, name: impl Into<String>) -> Result<Leadership> {
         let name = name.into();
         // Register the series before the wait, so that a process that does not lead reports 0.
-        let meters = self.register_meters();
+        let metrics = self.register_metrics();
         let entry = self.wait_for_turn(Bytes::from(name.clone())).await?;
-        Ok(self.begin_term(name, entry, meters))
+        Ok(self.begin_term(name, entry, metrics))
     }
 
     /// Leads if this candidate is [eligible](Self::eligible), and no other one leads or waits.
@@ -302,26 +302,26 @@ impl Election {
     /// As for `campaign`.
     pub async fn try_campaign(&self, name: impl Into<String>) -> Result<Option<Leadership>> {
         let name = name.into();
-        let meters = self.register_meters();
+        let metrics = self.register_metrics();
         let eligible = tokio::task::unconstrained(self.eligibility.until_eligible());
         if eligible.now_or_never().transpose()?.is_none() {
             return Ok(None);
         }
         let entry = self.queue.entries.insert_if_empty(&self.session, name.clone().into()).await?;
-        Ok(entry.map(|entry| self.begin_term(name, entry, meters)))
+        Ok(entry.map(|entry| self.begin_term(name, entry, metrics)))
     }
 
-    fn register_meters(&self) -> (GaugeMeter, CounterMeter) {
+    fn register_metrics(&self) -> (GaugeMetric, CounterMetric) {
         let store = &self.session.client().metric_store();
         let label = &[("election", &*self.label)];
-        (GaugeMeter::new(store, LEADING, label), CounterMeter::new(store, LEADER_CHANGES, label))
+        (GaugeMetric::new(store, LEADING, label), CounterMetric::new(store, LEADER_CHANGES, label))
     }
 
     fn begin_term(
         &self,
         name: String,
         entry: SessionKey,
-        (leading, changes): (GaugeMeter, CounterMeter),
+        (leading, changes): (GaugeMetric, CounterMetric),
     ) -> Leadership {
         changes.increment();
         let hand_over = self.hand_over_is_due(entry.token());

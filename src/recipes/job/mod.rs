@@ -36,7 +36,7 @@
 mod control;
 #[cfg(feature = "cron")]
 mod cron;
-mod meters;
+mod metrics;
 mod missed;
 mod run_warnings;
 mod runner;
@@ -44,7 +44,7 @@ mod schedule;
 mod state;
 mod unused_start;
 
-pub(crate) use meters::register_job_meters;
+pub(crate) use self::metrics::register_job_metrics;
 pub use runner::{Job, JobRun};
 pub(super) use schedule::to_millis;
 pub use schedule::{Missed, Schedule};

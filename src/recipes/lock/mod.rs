@@ -20,7 +20,7 @@ use super::support::wait_queue::WaitQueue;
 use crate::client::{Client, Session};
 use crate::error::{DefaultsTo, Error, Result, Work, WorkError};
 use crate::types::{Compare, FencingToken, LeaseId};
-use crate::util::meters::{Metric, TimeMeter};
+use crate::util::metrics::{Metric, TimeMetric};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::future::Future;
@@ -137,7 +137,7 @@ impl Drop for LentGuard {
 /// Records the time from its start to its drop.
 #[derive(Debug)]
 struct Stopwatch {
-    meter: TimeMeter,
+    metric: TimeMetric,
     started: Instant,
     client: Client,
 }
@@ -145,8 +145,8 @@ struct Stopwatch {
 impl Stopwatch {
     fn start(metric: Metric, session: &Session) -> Self {
         let client = session.client().clone();
-        let meter = TimeMeter::new(&client.metric_store(), metric, &[]);
-        Self { meter, started: Instant::now(), client }
+        let metric = TimeMetric::new(&client.metric_store(), metric, &[]);
+        Self { metric, started: Instant::now(), client }
     }
 }
 
@@ -154,7 +154,7 @@ impl Drop for Stopwatch {
     fn drop(&mut self) {
         // The recorder may take a lock that a thread of the parent process has held during the fork.
         if !self.client.is_forked() {
-            self.meter.record(self.started.elapsed());
+            self.metric.record(self.started.elapsed());
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::recipes::job::to_millis;
 use crate::recipes::support::retry::{Repeats, repeat_while, until_answered};
 use crate::recipes::support::session_key::SessionKey;
 use crate::types::{Compare, KeyValue, Op, Revision};
-use crate::util::meters::{CounterMeter, Metric};
+use crate::util::metrics::{CounterMetric, Metric};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -122,7 +122,7 @@ impl StoredTask {
     }
 
     fn note_death(&self, cause: &str) {
-        CounterMeter::new(&self.client().metric_store(), DEAD, &[]).increment();
+        CounterMetric::new(&self.client().metric_store(), DEAD, &[]).increment();
         let detail = format_args!("{}: {cause}", self.keys.of("dead", self.state.id));
         self.client().warn("a task is given up as dead; `retry_dead` brings it back", detail);
     }

@@ -15,7 +15,7 @@ use crate::recipes::support::range_mirror::from_json;
 use crate::recipes::support::retry::until_answered;
 use crate::recipes::support::session_key::{SessionKey, existing};
 use crate::types::{Compare, KeyRange, Op, limits};
-use crate::util::meters::{CounterMeter, GaugeMeter, Metric};
+use crate::util::metrics::{CounterMetric, GaugeMetric, Metric};
 use futures::channel::mpsc;
 use futures::future::{select, try_join};
 use futures::stream::FuturesUnordered;
@@ -45,10 +45,10 @@ const FAILURES: Metric = Metric {
     meaning: "Times that the work for a shard has returned an error",
 };
 
-struct ShardMeters {
-    owned: GaugeMeter,
-    starts: CounterMeter,
-    failures: CounterMeter,
+struct ShardMetrics {
+    owned: GaugeMetric,
+    starts: CounterMetric,
+    failures: CounterMetric,
 }
 
 /// A set of shards that are spread over the processes, with the options under which this process takes part. Made by
@@ -208,10 +208,10 @@ impl Shards {
         let mut session = self.session.clone();
         let store = &self.session.client().metric_store();
         let label = &[("shards", &*self.label)];
-        let meters = ShardMeters {
-            owned: GaugeMeter::new(store, OWNED, label),
-            starts: CounterMeter::new(store, STARTS, label),
-            failures: CounterMeter::new(store, FAILURES, label),
+        let metrics = ShardMetrics {
+            owned: GaugeMetric::new(store, OWNED, label),
+            starts: CounterMetric::new(store, STARTS, label),
+            failures: CounterMetric::new(store, FAILURES, label),
         };
         let mut recovery = Recovery::new(&self.session, &self.name);
         loop {
@@ -236,7 +236,7 @@ impl Shards {
                     // futures after it would make no progress.
                     select_biased! {
                         shard = to_start.select_next_some() => {
-                            let supervised = self.supervise(shard, draining, &meters, &failures, work);
+                            let supervised = self.supervise(shard, draining, &metrics, &failures, work);
                             working.push(within_budget(Box::pin(supervised)));
                         }
                         result = taking_part => break result.flatten(),
@@ -261,14 +261,14 @@ impl Shards {
         &self,
         claimed: ClaimedShard,
         draining: &Draining,
-        meters: &ShardMeters,
+        metrics: &ShardMetrics,
         failures: &ShardFailures,
         work: &impl AsyncFn(Arc<Shard>) -> Result<(), E>,
     ) -> ClaimedShard {
         let (shard, client) = (&claimed.0, self.session.client());
         let work = async {
-            meters.starts.increment();
-            let _owned = meters.owned.raise();
+            metrics.starts.increment();
+            let _owned = metrics.owned.raise();
             work(Arc::clone(shard)).await.map_err(Error::of_work)
         };
         let overdue = async {
@@ -290,7 +290,7 @@ impl Shards {
         shard.key.set_lost();
         match returned {
             Some(Err(error)) => {
-                meters.failures.increment();
+                metrics.failures.increment();
                 let may_warn = failures.admit_warning(shard.index());
                 let pause = if was_asked {
                     Some(Duration::ZERO)

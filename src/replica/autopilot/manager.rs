@@ -13,7 +13,7 @@ use crate::member::local_member::LocalMember;
 use crate::member::membership::changes::{self, RaftProgress, follows, lag, metrics, settled};
 use crate::replica::roster::place::Place;
 use crate::replica::roster::{Roster, is_draining};
-use crate::telemetry::meters::names::Count;
+use crate::telemetry::metrics::names::Count;
 use crate::types::{AutopilotStatus, GroupEvent};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
@@ -60,7 +60,7 @@ pub(crate) fn manage_members(
                         true => tracing::info!(node, "{decision}"),
                         false => tracing::debug!(node, "{decision}"),
                     }
-                    context.state.meters.count(Count::Decisions, 1);
+                    context.state.metrics.count(Count::Decisions, 1);
                     context.observation.events.push(GroupEvent::Decided { decision });
                     failing.ends();
                 }

@@ -19,7 +19,7 @@ use crate::raft::directories::retire::Disposal;
 use crate::raft::run_blocking;
 use crate::replica::machine::disk::{self, TEST_HEARTBEATS};
 use crate::replica::probe::Probe;
-use crate::telemetry::meters::Meters;
+use crate::telemetry::metrics::Metrics;
 use crate::types::{Alarm, GroupEvent};
 use crate::util::erased::Tasks;
 use futures::FutureExt;
@@ -101,7 +101,7 @@ impl ReplicaDriver {
         if std::mem::replace(&mut self.roster.own().has_no_copy, has_no_copy) != has_no_copy {
             let alarm = Alarm::NoCopy;
             let store = self.clients.metric_store();
-            Meters::set_replica_alarm(store, &self.roster.name, alarm.name(), has_no_copy);
+            Metrics::set_replica_alarm(store, &self.roster.name, alarm.name(), has_no_copy);
             if has_no_copy {
                 self.shared.events.push(GroupEvent::AlarmRaised { alarm });
             } else {

@@ -46,7 +46,7 @@ use crate::member::context::MemberContext;
 use crate::node::{Node, NodeOptions};
 use crate::replica::autopilot::manager::replica_presence;
 use crate::replica::roster::{LostMajority, Roster};
-use crate::telemetry::meters::Meters;
+use crate::telemetry::metrics::Metrics;
 use crate::types::{GroupEvent, Problem};
 use crate::util::erased::Tasks;
 use futures::future::OptionFuture;
@@ -336,7 +336,7 @@ impl ReplicaDriver {
     fn set_cut_off(&self, is_cut_off: bool) {
         if std::mem::replace(&mut self.roster.own().is_cut_off, is_cut_off) != is_cut_off {
             let store = self.clients.metric_store();
-            Meters::set_replica_alarm(store, &self.roster.name, "cut_off", is_cut_off);
+            Metrics::set_replica_alarm(store, &self.roster.name, "cut_off", is_cut_off);
         }
     }
 

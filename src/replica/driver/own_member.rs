@@ -138,7 +138,7 @@ impl ReplicaDriver {
         let member = node.as_ref().map(Node::shared);
         self.shared.authenticator.send_replace(node.as_ref().map(Node::authenticator));
         self.shared.member.send_replace(member.cloned());
-        self.clients.metric_store().include(member.and_then(|member| member.state.meters.store()));
+        self.clients.metric_store().include(member.and_then(|member| member.state.metrics.store()));
         std::mem::replace(&mut self.node, node)
     }
 

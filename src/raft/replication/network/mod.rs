@@ -38,7 +38,7 @@ use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::raft::state::state_machine::{SnapshotData, SnapshotOf};
 use crate::raft::{LogId, Peer, Types, Vote};
-use crate::telemetry::meters::names::{Count, Timed};
+use crate::telemetry::metrics::names::{Count, Timed};
 use crate::tuning::tuning;
 use crate::util::backoff::random;
 use crate::wire::{Endpoint, Hello, PeerClient, PeerKind, Security};
@@ -311,8 +311,8 @@ impl PeerConnection {
             () = has_ended.wait_for(|it| *it).map(drop) => Err(Reason::Closed.into()),
         };
         if let Ok(answer) = &answer {
-            self.state().meters.count(Count::PeerSent, sent_bytes);
-            self.state().meters.count(Count::PeerReceived, answer.len() as u64);
+            self.state().metrics.count(Count::PeerSent, sent_bytes);
+            self.state().metrics.count(Count::PeerReceived, answer.len() as u64);
         }
         self.timeout_factor = match &answer {
             Err(error) if matches!(error.reason(), Reason::DeadlinePassed { .. }) => {
@@ -453,7 +453,7 @@ impl PeerConnection {
                 let chunk = chunk.map_err(|fault| self.state().report_damage(fault, &[own]))?;
                 let Some(chunk) = chunk else { break };
                 self.send_chunk(transfer, offset, &chunk).await?;
-                self.state().meters.count(Count::PeerSent, chunk.len() as u64);
+                self.state().metrics.count(Count::PeerSent, chunk.len() as u64);
                 offset += chunk.len() as u64;
                 rate_limiter.after(chunk.len()).await;
             }
@@ -637,8 +637,8 @@ impl RaftNetworkV2<Types> for PeerConnection {
             let began = Instant::now();
             let sent = self.send_or_continue(vote, snapshot).await;
             if sent.is_ok() {
-                self.state().meters.count(Count::SnapshotsSent, 1);
-                self.state().meters.time(Timed::SnapshotSend, began.elapsed());
+                self.state().metrics.count(Count::SnapshotsSent, 1);
+                self.state().metrics.time(Timed::SnapshotSend, began.elapsed());
             }
             self.network.connection_log.sent_snapshot(self.target, &sent);
             sent

@@ -29,8 +29,8 @@ use crate::lmdb::{DirectoryLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
 use crate::raft::{ApplyResult, Types};
-use crate::telemetry::meters::Meters;
-use crate::telemetry::meters::names::{Count, Timed};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::names::{Count, Timed};
 use crate::telemetry::trace::PortableSpan;
 use crate::util::poison::IgnorePoison;
 use openraft::storage::ApplyResponder;
@@ -397,7 +397,7 @@ impl Applier {
         point(Point::StateApplied);
         state.lessor.note(&batch.leases, batch.lease_time);
         state.journal.note(&batch);
-        count_leases(&state.meters, &batch.leases, &batch.outcomes);
+        count_leases(&state.metrics, &batch.leases, &batch.outcomes);
         state.hash_checkpoints().note(&batch.checkpoints);
         state.show(self.core.state_version());
         point(Point::StatePublished);
@@ -602,13 +602,13 @@ fn timed<T>(state: &State, flush: impl FnOnce() -> T) -> T {
     set(Some(began));
     let flushed = flush();
     set(None);
-    state.meters.time(Timed::TableFlush, began.elapsed());
+    state.metrics.time(Timed::TableFlush, began.elapsed());
     flushed
 }
 
 /// Counts the leases that a batch has granted, revoked and expired.
-fn count_leases(meters: &Meters, changes: &[mvcc::LeaseChange], outcomes: &[ApplyResult]) {
-    if !Meters::ARE_ON || changes.is_empty() {
+fn count_leases(metrics: &Metrics, changes: &[mvcc::LeaseChange], outcomes: &[ApplyResult]) {
+    if !Metrics::ARE_ON || changes.is_empty() {
         return;
     }
     let is_grant =
@@ -619,9 +619,9 @@ fn count_leases(meters: &Meters, changes: &[mvcc::LeaseChange], outcomes: &[Appl
         _ => 0,
     });
     let expired: usize = expired.sum();
-    meters.count(Count::LeasesGranted, granted as u64);
-    meters.count(Count::LeasesExpired, expired as u64);
-    meters.count(Count::LeasesRevoked, (changes.len() - granted).saturating_sub(expired) as u64);
+    metrics.count(Count::LeasesGranted, granted as u64);
+    metrics.count(Count::LeasesExpired, expired as u64);
+    metrics.count(Count::LeasesRevoked, (changes.len() - granted).saturating_sub(expired) as u64);
 }
 
 /// Stores the fault of a failed flush. Then the apply thread passes the fault to the callbacks that wait for a flush.

@@ -5,7 +5,7 @@
 
 mod start;
 
-use super::meters::{FailuresGauge, JobMeters};
+use super::metrics::{FailuresGauge, JobMetrics};
 use super::missed::{MissLog, StoredMisses};
 use super::run_warnings::RunWarnings;
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
@@ -243,12 +243,12 @@ impl Job {
         };
         Work::new(unless_closed(&self.session, async move {
             self.missed.check_bounds()?;
-            let meters = JobMeters::new(&self.session.client().metric_store(), &self.label);
+            let metrics = JobMetrics::new(&self.session.client().metric_store(), &self.label);
             let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
             while let Some(run) = runner.next_run(shutdown.as_mut()).await? {
                 let began = Instant::now();
                 let working = async {
-                    let _running = meters.count_start();
+                    let _running = metrics.count_start();
                     work(Arc::clone(&run.0)).await.err().map(|error| with_causes(&*error.into()))
                 };
                 let may_repeat = run.0.attempt() <= self.retries;
@@ -260,7 +260,7 @@ impl Job {
                 };
                 let is_cut_short = run.0.is_cut_short();
                 let has_succeeded = matches!(ran, Ok(None)) && !is_cut_short;
-                meters.count_end(began.elapsed(), has_succeeded, runner.now());
+                metrics.count_end(began.elapsed(), has_succeeded, runner.now());
                 let is_stopped = self.stop_within.is_some() && shutdown.is_terminated();
                 match ran {
                     // A record without an end is an interrupted run, for every version that reads it.

@@ -9,7 +9,7 @@ use super::{DueRun, JobRun, RunCause, Runner, START_WAIT_MAX, StartedRun};
 use crate::client::Codec;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::recipes::job::meters::JobMeters;
+use crate::recipes::job::metrics::JobMetrics;
 use crate::recipes::job::missed::StoredMisses;
 use crate::recipes::job::run_warnings::slot_text;
 use crate::recipes::job::state::{JobState, RUNS_KEPT, StoredRun, order_of_run, overdue_after};
@@ -135,7 +135,7 @@ impl Runner<'_> {
         let job = &self.job.name;
         if let Some(missed) = missed {
             let store = self.session.client().metric_store();
-            JobMeters::new(&store, &self.job.label).count_missed(missed.count);
+            JobMetrics::new(&store, &self.job.label).count_missed(missed.count);
         }
         self.misses().note_recorded(job, missed);
         // A process that was killed has logged nothing.

@@ -4,27 +4,29 @@ use super::names::{
     ALARM, Count, Described, FAILED_CALLS, Gauged, INFO, Labelled, REQUEST_TIME, REQUESTS,
     ROUND_TRIP, RequestKind, RequestOutcome, Timed,
 };
-use crate::util::meters::{CounterMeter, GaugeMeter, MeterLabels, Metric, MetricStore, TimeMeter};
+use crate::util::metrics::{
+    CounterMetric, GaugeMetric, Metric, MetricLabels, MetricStore, TimeMetric,
+};
 use metrics::with_recorder;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The metrics of one member. Clones share them. Values recorded before `register` is called are discarded.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Meters(Arc<OnceLock<Handles>>);
+pub(crate) struct Metrics(Arc<OnceLock<Handles>>);
 
 /// The handles for the metrics of one member.
 #[derive(Debug)]
 struct Handles {
     labels: MemberLabels,
-    counters: Vec<CounterMeter>,
-    gauges: Vec<GaugeMeter>,
-    histograms: Vec<TimeMeter>,
+    counters: Vec<CounterMetric>,
+    gauges: Vec<GaugeMetric>,
+    histograms: Vec<TimeMetric>,
     /// One counter for each pair of request kind and outcome. Most pairs never occur, so each is registered at its
     /// first use.
-    requests: Vec<OnceLock<CounterMeter>>,
+    requests: Vec<OnceLock<CounterMetric>>,
     /// One histogram for each kind of request, registered at its first use.
-    request_times: Vec<OnceLock<TimeMeter>>,
+    request_times: Vec<OnceLock<TimeMetric>>,
 }
 
 /// The labels `group` and `member`, which every metric has. They distinguish several members in one process.
@@ -36,20 +38,20 @@ struct MemberLabels {
 }
 
 impl MemberLabels {
-    fn with<'a>(&'a self, more: MeterLabels<'a>) -> Vec<(&'static str, &'a str)> {
+    fn with<'a>(&'a self, more: MetricLabels<'a>) -> Vec<(&'static str, &'a str)> {
         [&[("group", &*self.group), ("member", &*self.member)], more].concat()
     }
 
-    fn counter(&self, (name, meaning): Described, more: MeterLabels<'_>) -> CounterMeter {
-        CounterMeter::new(&self.store, Metric { name, meaning }, &self.with(more))
+    fn counter(&self, (name, meaning): Described, more: MetricLabels<'_>) -> CounterMetric {
+        CounterMetric::new(&self.store, Metric { name, meaning }, &self.with(more))
     }
 
-    fn gauge(&self, (name, meaning): Described, more: MeterLabels<'_>) -> GaugeMeter {
-        GaugeMeter::new(&self.store, Metric { name, meaning }, &self.with(more))
+    fn gauge(&self, (name, meaning): Described, more: MetricLabels<'_>) -> GaugeMetric {
+        GaugeMetric::new(&self.store, Metric { name, meaning }, &self.with(more))
     }
 
-    fn histogram(&self, (name, meaning): Described, more: MeterLabels<'_>) -> TimeMeter {
-        TimeMeter::new(&self.store, Metric { name, meaning }, &self.with(more))
+    fn histogram(&self, (name, meaning): Described, more: MetricLabels<'_>) -> TimeMetric {
+        TimeMetric::new(&self.store, Metric { name, meaning }, &self.with(more))
     }
 }
 
@@ -68,7 +70,7 @@ fn describe() {
     });
 }
 
-impl Meters {
+impl Metrics {
     /// Whether the feature `metrics` is on. If not, callers can skip work that only metrics need.
     pub(crate) const ARE_ON: bool = true;
 

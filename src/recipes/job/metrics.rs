@@ -1,7 +1,9 @@
 //! The metrics of a job in one process.
 
 use super::state::{RunRecord, failures_in_a_row, is_interrupted};
-use crate::util::meters::{CounterMeter, GaugeMeter, Metric, MetricStore, RaisedGauge, TimeMeter};
+use crate::util::metrics::{
+    CounterMetric, GaugeMetric, Metric, MetricStore, RaisedGauge, TimeMetric,
+};
 use std::time::Duration;
 
 const RUNNING: Metric =
@@ -30,27 +32,27 @@ const INTERRUPTED: Metric =
     Metric { name: "quorate_job_interrupted", meaning: "1 if one of those runs was interrupted" };
 
 /// Makes the series of a job exist before the process takes part in it.
-pub(crate) fn register_job_meters(store: &MetricStore, label: &str) {
-    JobMeters::new(store, label);
+pub(crate) fn register_job_metrics(store: &MetricStore, label: &str) {
+    JobMetrics::new(store, label);
     FailuresGauge::new(store, label);
 }
 
 /// This runner's share of the gauges. Jobs without a label share one series.
 pub(super) struct FailuresGauge {
-    meters: [GaugeMeter; 2],
+    metrics: [GaugeMetric; 2],
     added: [f64; 2],
 }
 
 impl FailuresGauge {
     pub(super) fn new(store: &MetricStore, label: &str) -> Self {
-        let meter = |metric| GaugeMeter::new(store, metric, &[("job_name", label)]);
-        Self { meters: [FAILURES_IN_A_ROW, INTERRUPTED].map(meter), added: [0.0; 2] }
+        let gauge = |metric| GaugeMetric::new(store, metric, &[("job_name", label)]);
+        Self { metrics: [FAILURES_IN_A_ROW, INTERRUPTED].map(gauge), added: [0.0; 2] }
     }
 
     pub(super) fn set(&mut self, runs: &[RunRecord]) {
         let values = [failures_in_a_row(runs).into(), is_interrupted(runs).into()];
-        for ((meter, added), value) in self.meters.iter().zip(&mut self.added).zip(values) {
-            meter.add(value - std::mem::replace(added, value));
+        for ((metric, added), value) in self.metrics.iter().zip(&mut self.added).zip(values) {
+            metric.add(value - std::mem::replace(added, value));
         }
     }
 }
@@ -61,26 +63,26 @@ impl Drop for FailuresGauge {
     }
 }
 
-pub(super) struct JobMeters {
-    running: GaugeMeter,
-    runs: CounterMeter,
-    failures: CounterMeter,
-    missed: CounterMeter,
-    took: TimeMeter,
-    last_success: GaugeMeter,
+pub(super) struct JobMetrics {
+    running: GaugeMetric,
+    runs: CounterMetric,
+    failures: CounterMetric,
+    missed: CounterMetric,
+    took: TimeMetric,
+    last_success: GaugeMetric,
 }
 
-impl JobMeters {
+impl JobMetrics {
     pub(super) fn new(store: &MetricStore, label: &str) -> Self {
         // Prometheus gives each series the label `job` itself.
         let label = &[("job_name", label)];
         Self {
-            running: GaugeMeter::new(store, RUNNING, label),
-            runs: CounterMeter::new(store, RUNS, label),
-            failures: CounterMeter::new(store, FAILURES, label),
-            missed: CounterMeter::new(store, MISSED, label),
-            took: TimeMeter::new(store, TOOK, label),
-            last_success: GaugeMeter::new(store, LAST_SUCCESS, label),
+            running: GaugeMetric::new(store, RUNNING, label),
+            runs: CounterMetric::new(store, RUNS, label),
+            failures: CounterMetric::new(store, FAILURES, label),
+            missed: CounterMetric::new(store, MISSED, label),
+            took: TimeMetric::new(store, TOOK, label),
+            last_success: GaugeMetric::new(store, LAST_SUCCESS, label),
         }
     }
 

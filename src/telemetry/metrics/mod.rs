@@ -1,6 +1,6 @@
 //! The metrics of a member: their names and meanings, and the calls that record them.
 //!
-//! With the feature `metrics`, [`Meters`] passes each value to the recorder of the `metrics` facade. Without the
+//! With the feature `metrics`, [`Metrics`] passes each value to the recorder of the `metrics` facade. Without the
 //! feature its methods are empty, and the compiler removes the calls. `docs/metrics.md` lists the same names and
 //! meanings, and a test compares the two.
 //!
@@ -12,21 +12,21 @@ mod facade;
 pub(crate) mod names;
 
 #[cfg(feature = "metrics")]
-pub(crate) use facade::Meters;
+pub(crate) use facade::Metrics;
 #[cfg(not(feature = "metrics"))]
-pub(crate) use nothing::Meters;
+pub(crate) use nothing::Metrics;
 
 #[cfg(not(feature = "metrics"))]
 mod nothing {
     use super::names::{Count, Gauged, Labelled, RequestKind, RequestOutcome, Timed};
-    use crate::util::meters::MetricStore;
+    use crate::util::metrics::MetricStore;
     use std::time::Duration;
 
-    /// A stub that replaces the real `Meters` when the feature `metrics` is off. Its methods do nothing.
+    /// A stub that replaces the real `Metrics` when the feature `metrics` is off. Its methods do nothing.
     #[derive(Clone, Debug, Default)]
-    pub(crate) struct Meters(());
+    pub(crate) struct Metrics(());
 
-    impl Meters {
+    impl Metrics {
         pub(crate) const ARE_ON: bool = false;
 
         pub(crate) fn store(&self) -> Option<&MetricStore> {

@@ -19,7 +19,7 @@ pub(crate) fn monotonic_ns() -> u64 {
 }
 
 /// The counts of all callers of a job.
-pub(crate) struct Meter {
+pub(crate) struct Recorder {
     from: Instant,
     until: Instant,
     counted: Mutex<Counted>,
@@ -33,13 +33,13 @@ struct Counted {
 
 /// The counts of one caller, kept separately so that callers do not wait for each other.
 pub(crate) struct Caller {
-    meter: Arc<Meter>,
+    recorder: Arc<Recorder>,
     times: Vec<Duration>,
     errors: u64,
     first_error: Option<String>,
 }
 
-impl Meter {
+impl Recorder {
     /// Counts operations that end in a window: it starts after `warm`, and has the length `run`.
     pub(crate) fn new(warm: Duration, run: Duration) -> Arc<Self> {
         let from = Instant::now() + warm;
@@ -48,7 +48,7 @@ impl Meter {
     }
 
     pub(crate) fn caller(self: &Arc<Self>) -> Caller {
-        Caller { meter: Arc::clone(self), times: Vec::new(), errors: 0, first_error: None }
+        Caller { recorder: Arc::clone(self), times: Vec::new(), errors: 0, first_error: None }
     }
 
     /// The result, after all callers have ended.
@@ -74,7 +74,7 @@ impl Caller {
     /// Counts an operation that started at `began` and has just ended. Returns whether there is time for another one.
     pub(crate) fn count<T>(&mut self, began: Instant, outcome: &Result<T>) -> bool {
         let now = Instant::now();
-        if now >= self.meter.from && now < self.meter.until {
+        if now >= self.recorder.from && now < self.recorder.until {
             match outcome {
                 Ok(_) => self.times.push(now - began),
                 Err(error) => {
@@ -86,11 +86,11 @@ impl Caller {
                 self.hand_in();
             }
         }
-        now < self.meter.until
+        now < self.recorder.until
     }
 
     fn hand_in(&mut self) {
-        let mut counted = self.meter.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counted = self.recorder.counted.lock().unwrap_or_else(PoisonError::into_inner);
         for time in self.times.drain(..) {
             counted.times.saturating_record(time.as_nanos().max(1) as u64);
         }

@@ -1,7 +1,7 @@
 //! The series of all metrics: of members, sessions and recipes. `docs/metrics.md` lists them.
 //!
-//! With the feature `metrics`, a meter records each value twice: in a [`MetricStore`], which
-//! renders Prometheus text, and in the recorder that was installed when the meter was made.
+//! With the feature `metrics`, a metric records each value twice: in a [`MetricStore`], which
+//! renders Prometheus text, and in the recorder that was installed when the metric was made.
 //! Without the feature the methods are empty, so their callers need no `cfg`.
 //!
 //! Invariant: a label of a recipe is empty unless the application or its `App` sets it. There may
@@ -26,7 +26,7 @@ pub(crate) struct Metric {
 }
 
 /// The keys and values of the labels of one series.
-pub(crate) type MeterLabels<'a> = &'a [(&'static str, &'a str)];
+pub(crate) type MetricLabels<'a> = &'a [(&'static str, &'a str)];
 
 /// The series of one member, or of the clients that share a runtime. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl MetricStore {
     }
 
     /// Removes the series that have exactly these labels.
-    pub(crate) fn forget(&self, labels: MeterLabels<'_>) {
+    pub(crate) fn forget(&self, labels: MetricLabels<'_>) {
         #[cfg(feature = "metrics")]
         self.table.forget(labels);
     }
@@ -55,19 +55,19 @@ impl MetricStore {
 }
 
 /// Declares the handle of one series. `new` registers the series, which then exists with 0.
-macro_rules! meter {
-    ($(#[$doc:meta])* $meter:ident($kind:ident, $describe:ident, $register:ident)) => {
+macro_rules! metric {
+    ($(#[$doc:meta])* $name:ident($kind:ident, $describe:ident, $register:ident)) => {
         $(#[$doc])*
         #[derive(Clone, Debug)]
-        pub(crate) struct $meter {
+        pub(crate) struct $name {
             #[cfg(feature = "metrics")]
             series: Arc<Series>,
             #[cfg(feature = "metrics")]
             handle: metrics::$kind,
         }
 
-        impl $meter {
-            pub(crate) fn new(store: &MetricStore, metric: Metric, labels: MeterLabels<'_>) -> Self {
+        impl $name {
+            pub(crate) fn new(store: &MetricStore, metric: Metric, labels: MetricLabels<'_>) -> Self {
                 Self {
                     #[cfg(feature = "metrics")]
                     series: store.table.register(SeriesKind::$kind, metric.name, metric.meaning, labels),
@@ -82,17 +82,17 @@ macro_rules! meter {
     };
 }
 
-meter! {
+metric! {
     /// A series of a counter.
-    CounterMeter(Counter, describe_counter, register_counter)
+    CounterMetric(Counter, describe_counter, register_counter)
 }
-meter! {
+metric! {
     /// A series of a gauge.
-    GaugeMeter(Gauge, describe_gauge, register_gauge)
+    GaugeMetric(Gauge, describe_gauge, register_gauge)
 }
-meter! {
+metric! {
     /// A series of a histogram of seconds.
-    TimeMeter(Histogram, describe_histogram, register_histogram)
+    TimeMetric(Histogram, describe_histogram, register_histogram)
 }
 
 #[cfg(feature = "metrics")]
@@ -100,12 +100,12 @@ static METADATA: metrics::Metadata<'static> =
     metrics::Metadata::new("quorate", metrics::Level::INFO, None);
 
 #[cfg(feature = "metrics")]
-fn key_of(metric: Metric, labels: MeterLabels<'_>) -> metrics::Key {
+fn key_of(metric: Metric, labels: MetricLabels<'_>) -> metrics::Key {
     let labels = labels.iter().map(|&(key, value)| metrics::Label::new(key, value.to_owned()));
     metrics::Key::from_parts(metric.name, Vec::from_iter(labels))
 }
 
-impl CounterMeter {
+impl CounterMetric {
     pub(crate) fn increment(&self) {
         self.add(1);
     }
@@ -125,7 +125,7 @@ impl CounterMeter {
     }
 }
 
-impl GaugeMeter {
+impl GaugeMetric {
     /// Use this only for a series with one owner. Several would overwrite each other's values.
     pub(crate) fn set(&self, value: f64) {
         #[cfg(feature = "metrics")]
@@ -153,7 +153,7 @@ impl GaugeMeter {
 /// Keeps 1 added to a gauge until it is dropped.
 #[derive(Debug)]
 #[must_use = "the gauge falls again when this is dropped"]
-pub(crate) struct RaisedGauge(GaugeMeter);
+pub(crate) struct RaisedGauge(GaugeMetric);
 
 impl Drop for RaisedGauge {
     fn drop(&mut self) {
@@ -161,7 +161,7 @@ impl Drop for RaisedGauge {
     }
 }
 
-impl TimeMeter {
+impl TimeMetric {
     pub(crate) fn record(&self, time: Duration) {
         self.record_many(time, 1);
     }

@@ -3,9 +3,9 @@
 
 use super::reports::is_alone;
 use super::*;
-use crate::telemetry::meters::names::{RequestKind, RequestOutcome};
+use crate::telemetry::metrics::names::{RequestKind, RequestOutcome};
 use crate::testing::{AnchorFault, MemoryAnchor};
-use metrics::{
+use ::metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,11 +96,11 @@ impl Recorder for Values {
 
 #[test]
 fn each_metric_moves_with_its_cause_and_is_on_the_page() {
-    if !is_alone("meters::each_metric_moves_with_its_cause_and_is_on_the_page") {
+    if !is_alone("metrics::each_metric_moves_with_its_cause_and_is_on_the_page") {
         return;
     }
     let values = Arc::new(Values::default());
-    metrics::set_global_recorder(Arc::clone(&values)).map_err(drop).unwrap();
+    ::metrics::set_global_recorder(Arc::clone(&values)).map_err(drop).unwrap();
     Runtime::new().unwrap().block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let options = |builder: NodeBuilder| {

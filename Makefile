@@ -8,7 +8,7 @@ RELEASED ?= 7a7f9811
 # A prefix for the commands of `verify`. .ci/run sets it to `time`.
 TIMED ?=
 
-.PHONY: verify lints test run-examples quick fix check generate sim bugs fuzz stress network \
+.PHONY: verify lints test run-examples quick fix check generate sim mutants fuzz stress network \
 	replicas cluster etcd upgrade old-programs builds measure size release-check help
 
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug
@@ -166,11 +166,11 @@ define sim.long.run
 set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG) --exact seeds; done
 endef
 
-# The number of seeds within which the simulation must find each bug. BUG selects one bug by its name.
-BUG_SEEDS ?= 1000
-## Enable each known bug in turn, or only BUG, and check that the simulation finds it
-bugs:
-	BUG_SEEDS=$(BUG_SEEDS) $(if $(BUG),BUG=$(BUG)) $(LONG) bugs_are_found
+# The number of seeds within which the simulation must find each mutant. MUTANT selects one mutant by its name.
+MUTANT_SEEDS ?= 1000
+## Enable each mutant in turn, or only MUTANT, and check that the simulation finds it
+mutants:
+	MUTANT_SEEDS=$(MUTANT_SEEDS) $(if $(MUTANT),MUTANT=$(MUTANT)) $(LONG) mutants_are_found
 
 # After a finding, the remaining fuzzers still run, and make fails at the end. See fuzz/README.md.
 SECONDS ?= 60

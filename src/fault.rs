@@ -1,13 +1,13 @@
-//! Fault injection: named points where a test can crash or pause a member, and known bugs that a test can switch on.
+//! Fault injection: named points where a test can crash or pause a member, and mutants that a test can switch on.
 //!
-//! With the feature `sim`, the functions `point` and `bug` call a *hook*: callbacks that the test has installed
+//! With the feature `sim`, the functions `point` and `mutant` call a *hook*: callbacks that the test has installed
 //! (`src/tooling/sim.rs`). Without the feature both functions are empty, and the compiler removes them.
 //! The feature alone changes no behaviour, so all tests share one build that has it.
 //!
 //! - When the code reaches a [`Point`], the hook counts the visit, and can crash or suspend the member there. The code
 //!   must work the same with and without its points. At a point the code must hold no lock that another thread needs.
-//! - A [`Bug`] is a defect that this library or a similar system has had. A test switches it on to prove that the
-//!   checks of the simulation find it. If they do not, the simulation needs a further check.
+//! - A [`Mutant`] is a defect that this library or a similar system has had. This is mutation testing: a test switches the mutant
+//!   on to prove that the checks of the simulation find it. If they do not, the simulation needs a further check.
 
 /// Declares an enum whose variants can be listed and looked up by name.
 macro_rules! named {
@@ -85,8 +85,8 @@ named! {
 }
 
 named! {
-    /// A known bug that a test can switch on.
-    Bug {
+    /// A deliberate defect that a test can switch on.
+    Mutant {
         // Consensus and durability.
         AcknowledgeBeforeSync, StateAheadOfLog, PurgePastDurableState, VoteNotSynced,
         WipedFounderVotes, TailNotRewritten, FoundNamesNotSynced,
@@ -173,15 +173,15 @@ pub(crate) fn fixed_process_name() -> Option<&'static str> {
     None
 }
 
-/// Whether a test has switched this bug on.
+/// Whether a test has switched this mutant on.
 #[cfg(feature = "sim")]
-pub(crate) fn bug(bug: Bug) -> bool {
-    crate::sim::hook().is_some_and(|hook| hook.bug(bug))
+pub(crate) fn mutant(mutant: Mutant) -> bool {
+    crate::sim::hook().is_some_and(|hook| hook.mutant(mutant))
 }
 
 /// Always false without the feature `sim`.
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
-pub(crate) fn bug(_: Bug) -> bool {
+pub(crate) fn mutant(_: Mutant) -> bool {
     false
 }

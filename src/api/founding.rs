@@ -4,7 +4,7 @@
 use super::level::Level;
 use super::locate::LastEntry;
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 
 /// The distance between the revision of a backup and that of its restored state. A group begins
 /// there only if it reads no clock, or if its clock is behind the backup.
@@ -28,7 +28,7 @@ pub(crate) fn first_revision(last: u64, clock: u64) -> Result<u64, Error> {
 /// Whether every majority of each set of `voters` includes the member `own`, as with one or two
 /// voters. Its log then has every committed write.
 pub(crate) fn is_needed(own: u64, voters: &[Vec<u64>]) -> bool {
-    if bug(Bug::AnyVoterClaims) {
+    if mutant(Mutant::AnyVoterClaims) {
         return !voters.is_empty() && voters.iter().all(|set| set.contains(&own));
     }
     !voters.is_empty() && voters.iter().all(|set| set.len() <= 2 && set.contains(&own))

@@ -10,7 +10,7 @@
 use super::errors::{cannot, disk_fault};
 use super::modes::{create_file, private_directory};
 use crate::error::Fault;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use std::fs::{self, File};
@@ -62,7 +62,7 @@ pub(crate) fn make_directory(dir: &Path) -> Result<(), Fault> {
 /// Syncs a directory that an earlier process has used. That process may have ended after it renamed a file and before it
 /// synced the directory. Without this sync a loss of power could undo the rename.
 pub(crate) fn sync_existing_names(dir: &Path) -> Result<(), Fault> {
-    if bug(Bug::FoundNamesNotSynced) {
+    if mutant(Mutant::FoundNamesNotSynced) {
         return Ok(());
     }
     sync_directory(dir)

@@ -11,7 +11,7 @@
 use super::local_member::LocalMember;
 use crate::api::Command;
 use crate::api::level::Level;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use futures::future::{BoxFuture, select};
 use std::pin::pin;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ async fn try_to_raise(local: &LocalMember) {
 
 fn next_level(local: &LocalMember) -> Option<Level> {
     let fresh = local.timing.election_min();
-    if bug(Bug::LevelRaisedTooEarly) {
+    if mutant(Mutant::LevelRaisedTooEarly) {
         return local.level.next(std::iter::empty(), fresh);
     }
     let members = local.membership();

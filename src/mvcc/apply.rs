@@ -44,7 +44,7 @@ use crate::api::auth::{Caller, PolicyChange};
 use crate::api::level::Level;
 use crate::api::{Applied, Command, CommandKind, EncodedProposal, Position, check_txn};
 use crate::error::{Fault, PolicyRefusal, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb::ReadTxn;
 use crate::types::{DeleteOp, KeyRange, LeaseId, OpResult, PutOp, Revision, TxnOp, TxnOutcome};
 use crate::util::erased::Gather;
@@ -115,7 +115,7 @@ impl Core {
         let txn = store.writers_txn()?;
         let clients = Clients::read(store.tables.clients(&txn)?, &head)?;
         let mut auth = AuthState::read(store.tables, &txn)?;
-        if bug(Bug::StalePolicyAfterSnapshot) {
+        if mutant(Mutant::StalePolicyAfterSnapshot) {
             auth.policy = Arc::new(PolicyState::new(auth.policy.row().clone().disabled()));
         }
         drop(txn);

@@ -36,7 +36,7 @@ use super::store::Store;
 use super::tables::{self, Tables};
 use crate::api::{Applied, Position};
 use crate::error::{Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb;
 use crate::types::Revision;
 use heed::{RoTxn, RwTxn};
@@ -129,7 +129,7 @@ fn dead_changes(
 ) -> Result<Vec<(Position, KeyChange)>, Fault> {
     let head: Head = tables.meta(txn)?;
     let mut first_kept = head.compact_revision;
-    if bug(Bug::CompactionOneTooFar) {
+    if mutant(Mutant::CompactionOneTooFar) {
         first_kept = first_kept.next().min(head.revision);
     }
     let end = tables::position_key(Position::start_of(first_kept));

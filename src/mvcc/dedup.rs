@@ -41,7 +41,7 @@ use crate::api::{Applied, CLIENT_TICKS, RequestOrigin};
 use crate::codec::buffers::with_scratch;
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::error::{Fault, MissingRight, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::limits;
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -273,7 +273,7 @@ impl Clients {
             return refused(Reason::Malformed { what: "number of a write".to_owned() });
         }
         let mut is_answered = sequence < client.lowest_outstanding;
-        if bug(Bug::DuplicateApplied) {
+        if mutant(Mutant::DuplicateApplied) {
             is_answered = false;
         }
         if is_answered {
@@ -291,7 +291,7 @@ impl Clients {
             client.answers.pop_front();
         }
         let mut kept_at = client.find(sequence).ok();
-        if bug(Bug::DuplicateApplied) {
+        if mutant(Mutant::DuplicateApplied) {
             kept_at = None;
         }
         if let Some(at) = kept_at {
@@ -317,7 +317,7 @@ impl Clients {
     pub(super) fn keep(&mut self, head: &mut Head, origin: &RequestOrigin, outcome: &Outcome) {
         let RequestOrigin { client: id, sequence, .. } = *origin;
         let Some(client) = self.all.get_mut(&id) else { return };
-        // A kept answer for this write can exist only if a simulation test has injected `Bug::DuplicateApplied`.
+        // A kept answer for this write can exist only if a simulation test has injected `Mutant::DuplicateApplied`.
         let Err(at) = client.find(sequence) else { return };
         let mut answer = kept(origin, outcome);
         // Small answers are exempt from the size limits, so they are kept even if large answers have used up the space.

@@ -26,7 +26,7 @@ use super::tables;
 use crate::api::level::Level;
 use crate::api::{Applied, LeaseTick};
 use crate::error::{Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::tuning::tuning;
 use crate::types::{LeaseId, limits};
 use crate::util::erased::Gather;
@@ -96,7 +96,7 @@ impl Writer<'_> {
     ) -> Result<Applied, OpError> {
         point(Point::MvccExpire);
         let mut is_of_other_term = term != deciding_term;
-        if bug(Bug::ExpireOutlivesTerm) {
+        if mutant(Mutant::ExpireOutlivesTerm) {
             is_of_other_term = false;
         }
         if is_of_other_term {

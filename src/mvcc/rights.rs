@@ -14,7 +14,7 @@ use super::read::Reader;
 use crate::api::auth::Caller;
 use crate::api::{Command, EncodedProposal};
 use crate::error::{Fault, LoginRefusal, MissingRight, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::{Access, KeyRange, LeaseId, OpKind, Permission, ROOT, TxnOp};
 
 /// The owner of the leases and client ids that were created while authentication was off.
@@ -41,7 +41,7 @@ pub(crate) struct Rights<'a> {
 
 /// The owner that the client id in a caller's write must have. `None` if the caller may use any id.
 pub(super) fn client_owner(caller: Caller) -> Option<u64> {
-    if bug(Bug::ClientIdWithoutOwner) {
+    if mutant(Mutant::ClientIdWithoutOwner) {
         return None;
     }
     match caller {
@@ -144,7 +144,7 @@ impl<'a> Rights<'a> {
             return Ok(());
         }
         if let Some(put) = proposal.plain_put() {
-            if bug(Bug::PlainPutUnchecked) {
+            if mutant(Mutant::PlainPutUnchecked) {
                 return Ok(());
             }
             return self.require_key(&put.key, Access::Write);

@@ -28,7 +28,7 @@ use super::tokens::TokenRow;
 use crate::api::level::Level;
 use crate::api::{Cursor, check_txn};
 use crate::error::{Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb::OwnedReadTxn;
 use crate::types::{GetOp, KeyValue, LeaseId, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use bytes::Bytes;
@@ -60,7 +60,7 @@ impl View {
             let version = newest()?;
             let store = version.store.clone();
             let permit = store.permit()?;
-            if bug(Bug::ViewAfterTransaction) {
+            if mutant(Mutant::ViewAfterTransaction) {
                 let txn = store.env.clone().static_read_txn()?;
                 point(Point::ViewBegins);
                 let version = newest()?;

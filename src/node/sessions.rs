@@ -14,7 +14,7 @@ use super::{Node, PrivateRuntime};
 use crate::client::Client;
 use crate::client::runtime::RuntimeHandle;
 use crate::error::{Reason, Result};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::context::MemberContext;
 use crate::raft::run_blocking;
 use crate::util::erased::{Tasks, join_all};
@@ -97,7 +97,7 @@ async fn revoke_known(context: &Arc<MemberContext>, client: &Client) -> Result<u
         None => Vec::new(),
     };
     let is_earlier = |lease: &_| {
-        if bug(Bug::StartEndsOtherSessions) {
+        if mutant(Mutant::StartEndsOtherSessions) {
             return true;
         }
         noted.contains(lease) || client.sender().runtime().is_of_earlier_process(*lease)

@@ -16,7 +16,7 @@ use crate::api::address;
 use crate::api::locate::GroupOrigin;
 use crate::codec;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::mvcc::hash_at_first_revision;
 use crate::raft::log::{LogStore, Meta};
 use crate::raft::{Membership, Peer};
@@ -172,7 +172,7 @@ impl BootstrapRecord {
             let detail = format!("{address} is not among the founders of the group: {known}");
             return Err(Reason::FoundersDiffer { detail }.into());
         };
-        if bug(Bug::WipedFounderVotes) {
+        if mutant(Mutant::WipedFounderVotes) {
             // A founder with an empty directory passes for its earlier incarnation.
             if owner.is_none() {
                 let peer = self.members().find(|(member, _)| *member == node);

@@ -35,7 +35,7 @@ use super::support::shared_queue::{Admits, LocalWaiter};
 use super::support::sized_queue::SizedQueue;
 use crate::client::Session;
 use crate::error::Result;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::{Compare, recipe_prefix};
 
 /// A distributed counting semaphore, which has a limited number of permits. Made by [`Session::semaphore`]. The
@@ -107,7 +107,7 @@ impl Semaphore {
     }
 
     fn permits(&self) -> u32 {
-        if bug(Bug::OnePermitTooMany) {
+        if mutant(Mutant::OnePermitTooMany) {
             return self.queue.size + 1;
         }
         self.queue.size

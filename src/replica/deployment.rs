@@ -10,7 +10,7 @@ use crate::anchor::rules::family_of;
 use crate::api::locate::Presence;
 use crate::api::{Request, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::context::MemberContext;
 use crate::member::deployment::Deployment;
 use crate::member::requests::forwarding::Attempt;
@@ -38,7 +38,7 @@ impl Roster {
 
 impl Deployment for Roster {
     fn may_serve(&self, group: u128) -> bool {
-        if bug(Bug::ServesWithoutPermit) {
+        if mutant(Mutant::ServesWithoutPermit) {
             return true;
         }
         self.anchor.as_ref().is_none_or(|anchor| !anchor.permit_left(group).is_zero())

@@ -12,7 +12,7 @@ use crate::api::founding::{EarlierRevisions, LeaseDeadlines, Tail, first_revisio
 use crate::api::level::Level;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb::{self, DirectoryLock};
 use crate::member::backup::running_member::{RestoreOptions, inspect, restore};
 use crate::member::backup::stopped_member::{StoppedMember, last_entry, send_backup, voters};
@@ -88,7 +88,7 @@ impl ReplicaFiles {
         let found = RestoredState::in_directory(&self.data, self.map_bytes)?.earlier_revisions()?;
         let earlier =
             found.ok_or_else(|| Fault::assertion("the directory has a restored state"))?;
-        if bug(Bug::RestoreIgnoresClock) {
+        if mutant(Mutant::RestoreIgnoresClock) {
             return Ok(EarlierRevisions { last: u64::MAX, ..earlier });
         }
         Ok(earlier)
@@ -216,7 +216,7 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
     // A claim can go on without the member's data, and leave an incomplete file.
     let mut is_interrupted =
         retire::is_empty(data)? && (clock.is_some() || inspect(&path, &|| true).is_ok());
-    if bug(Bug::InterruptedRefoundingIsEmpty) {
+    if mutant(Mutant::InterruptedRefoundingIsEmpty) {
         is_interrupted = false;
     }
     if is_interrupted {

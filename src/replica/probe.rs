@@ -5,7 +5,7 @@ use crate::api::locate::{
     GroupOrigin, LastEntry, Located, MemberPresence, Presence, ReplicaOptions, ReplicaPresence,
 };
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::addresses::locator::Asked;
 use crate::replica::roster::place::Place;
 use crate::util::vec_map::VecMap;
@@ -58,13 +58,13 @@ impl Probe {
         let lacks_list = failure.is_some();
         let mut probe = Self { gaps: Vec::from_iter(failure), lacks_list, ..Self::default() };
         for (address, answer) in asked {
-            if bug(Bug::FoundsBesideSilent) {
+            if mutant(Mutant::FoundsBesideSilent) {
                 // A replica that does not answer is overlooked.
                 if answer.is_err() {
                     continue;
                 }
             }
-            if bug(Bug::FoundsBesideMember) {
+            if mutant(Mutant::FoundsBesideMember) {
                 // A member without a leader is overlooked.
                 if let Ok(Located { callee, founding: None, .. }) = &answer
                     && callee.member.is_some()

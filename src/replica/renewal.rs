@@ -19,7 +19,7 @@ use crate::anchor::link::{AnchorFailure, AnchorLink};
 use crate::anchor::objects::{AnchorError, AnchorRecord};
 use crate::anchor::rules::MissingData;
 use crate::api::locate::Locate;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::logging::LoggedCondition;
 use crate::member::addresses::locator::Locator;
 use crate::member::context::MemberContext;
@@ -206,7 +206,7 @@ impl<'a> RecordTask<'a> {
         if ends_sessions {
             leader.state.lessor.end_early(term, leader.sessions());
         }
-        if bug(Bug::PermitCountsFromAnswer) {
+        if mutant(Mutant::PermitCountsFromAnswer) {
             anchor.rules().note_permit(group.id, Instant::now() + anchor.permit);
         }
         anchor.rules().note_permit(group.id, began + anchor.permit);
@@ -222,7 +222,7 @@ impl<'a> RecordTask<'a> {
         record: &AnchorRecord,
         timeline: StoreTimeline,
     ) {
-        if bug(Bug::ResumesWithoutAsking) {
+        if mutant(Mutant::ResumesWithoutAsking) {
             return;
         }
         let all = BTreeSet::from_iter(record.addresses().cloned().chain(leader.other_addresses()));
@@ -244,7 +244,7 @@ impl<'a> RecordTask<'a> {
             Some(entry) => leader.has_entry(entry).await,
             None => Some(true),
         };
-        if bug(Bug::RevertedDirectoryCounts) {
+        if mutant(Mutant::RevertedDirectoryCounts) {
             return true;
         }
         let missing_data = match has_saved {

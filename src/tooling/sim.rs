@@ -12,7 +12,7 @@ use crate::api::{Command, Proposal, RequestOrigin};
 use crate::app::{App, AppBuilder};
 use crate::client::Client;
 use crate::error::Result;
-pub use crate::fault::{Bug, Point};
+pub use crate::fault::{Mutant, Point};
 pub use crate::member::peek::{PolicyCopy, VersionPeek, WeakVersion};
 use crate::replica::Replica;
 pub use crate::tuning::{DefragmentTuning, ScanTuning, Tuning};
@@ -23,12 +23,12 @@ pub use crate::util::world::workers::{give_way, stall};
 use std::sync::{Arc, OnceLock};
 
 /// The callbacks with which a test injects faults. The test can act at [points](Point), which are named places in the
-/// code, and can enable deliberate [bugs](Bug).
+/// code, and can enable [mutants](Mutant), which are deliberate defects.
 pub trait Hook: Send + Sync + 'static {
     /// Called when the member that is running now reaches `point`.
     fn point(&self, point: Point);
-    /// Whether to enable a known bug, to show that the checks of the test find it.
-    fn bug(&self, bug: Bug) -> bool;
+    /// Whether to enable a mutant, to show that the checks of the test find it.
+    fn mutant(&self, mutant: Mutant) -> bool;
     /// What the disk of a directory reports as its free space.
     fn free_space(&self, _directory: &std::path::Path) -> FreeSpace {
         FreeSpace::Real

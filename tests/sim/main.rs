@@ -105,7 +105,7 @@ struct NoFaults;
 impl quorate::sim::Hook for NoFaults {
     fn point(&self, _: quorate::sim::Point) {}
 
-    fn bug(&self, _: quorate::sim::Bug) -> bool {
+    fn mutant(&self, _: quorate::sim::Mutant) -> bool {
         false
     }
 
@@ -114,34 +114,36 @@ impl quorate::sim::Hook for NoFaults {
     }
 }
 
-/// The seeds that have found the known bugs, as `make bugs` prints them. They make the search short. After a change of
+/// The seeds that have found the mutants, as `make mutants` prints them. They make the search short. After a change of
 /// the library another seed may be the first one, and is searched for.
 const FOUND: &str = include_str!("found.txt");
 
-fn found_before(bug: &str) -> u64 {
+fn found_before(mutant: &str) -> u64 {
     let mut lines = FOUND.lines().filter_map(|line| line.split_once(' '));
-    lines.find(|(name, _)| *name == bug).and_then(|(_, seed)| seed.parse().ok()).unwrap_or(1)
+    lines.find(|(name, _)| *name == mutant).and_then(|(_, seed)| seed.parse().ok()).unwrap_or(1)
 }
 
-/// Each known bug, when it is enabled, is found by a check within `BUG_SEEDS` seeds.
+/// Each mutant, when it is enabled, is found by a check within `MUTANT_SEEDS` seeds.
 #[test]
-fn bugs_are_found() {
-    let Some(seeds) = number("BUG_SEEDS") else { return };
+fn mutants_are_found() {
+    let Some(seeds) = number("MUTANT_SEEDS") else { return };
     let mut missed = Vec::new();
-    let only = std::env::var("BUG").ok();
-    let wanted =
-        |bug: &&quorate::sim::Bug| only.as_ref().is_none_or(|it| format!("{bug:?}") == *it);
-    let wanted = quorate::sim::Bug::ALL.iter().filter(wanted);
-    let hints: Vec<_> = wanted.map(|bug| (*bug, found_before(&format!("{bug:?}")))).collect();
-    for ((bug, seed), again) in hints.iter().zip(many::find_again(&hints)) {
-        match again.map(|what| (*seed, what)).or_else(|| many::find(*bug, seeds)) {
+    let only = std::env::var("MUTANT").ok();
+    let wanted = |mutant: &&quorate::sim::Mutant| {
+        only.as_ref().is_none_or(|it| format!("{mutant:?}") == *it)
+    };
+    let wanted = quorate::sim::Mutant::ALL.iter().filter(wanted);
+    let hints: Vec<_> =
+        wanted.map(|mutant| (*mutant, found_before(&format!("{mutant:?}")))).collect();
+    for ((mutant, seed), again) in hints.iter().zip(many::find_again(&hints)) {
+        match again.map(|what| (*seed, what)).or_else(|| many::find(*mutant, seeds)) {
             Some((seed, what)) => {
                 let what: String = what.chars().take(160).collect();
-                println!("| {bug:?} | {seed} | {what} |");
+                println!("| {mutant:?} | {seed} | {what} |");
             }
             None => {
-                println!("| {bug:?} | - | not found in {seeds} seeds |");
-                missed.push(bug);
+                println!("| {mutant:?} | - | not found in {seeds} seeds |");
+                missed.push(mutant);
             }
         }
     }

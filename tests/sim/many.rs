@@ -6,7 +6,7 @@ use crate::power;
 use crate::run::{self, Report};
 use crate::system;
 use crate::tuning;
-use quorate::sim::{Bug, Point, Tuning};
+use quorate::sim::{Mutant, Point, Tuning};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -68,18 +68,19 @@ pub fn child(seed: u64) -> Value {
     start("seeds", seed, 0, set.into_iter())
 }
 
-/// The same with known bugs enabled, on one of the processors.
-fn child_with(seed: u64, bugs: &str, processor: usize) -> Value {
-    let mix = Bug::named(bugs).and_then(mix_for).map(|mix| ("MIX", mix.to_owned()));
-    let scenario = Bug::named(bugs).map(|bug| ("SCENARIO", scenario_for(bug).to_owned()));
-    let set = [("SEED", seed.to_string()), ("BUGS", bugs.to_owned())];
+/// The same with mutants enabled, on one of the processors.
+fn child_with(seed: u64, mutants: &str, processor: usize) -> Value {
+    let mix = Mutant::named(mutants).and_then(mix_for).map(|mix| ("MIX", mix.to_owned()));
+    let scenario =
+        Mutant::named(mutants).map(|mutant| ("SCENARIO", scenario_for(mutant).to_owned()));
+    let set = [("SEED", seed.to_string()), ("MUTANTS", mutants.to_owned())];
     start("seeds", seed, processor, set.into_iter().chain(mix).chain(scenario))
 }
 
-/// Tests a recording with known bugs enabled.
-fn recording_with(seed: u64, bugs: &str, processor: usize) -> Value {
+/// Tests a recording with mutants enabled.
+fn recording_with(seed: u64, mutants: &str, processor: usize) -> Value {
     let images = ("IMAGES", IMAGES_OF_ONE.to_string());
-    let set = [("RECORDING", seed.to_string()), images, ("BUGS", bugs.to_owned())];
+    let set = [("RECORDING", seed.to_string()), images, ("MUTANTS", mutants.to_owned())];
     start("power", seed, processor, set.into_iter())
 }
 
@@ -176,145 +177,145 @@ pub fn recordings(images: u64) {
     assert!(sum.failed.is_empty(), "{} of {recordings} recordings failed", sum.failed.len());
 }
 
-/// The scenario of runs that search for a certain bug.
-fn scenario_for(bug: Bug) -> &'static str {
-    match bug {
-        Bug::StartEndsOtherSessions | Bug::EarlierRenewalsIgnored => "takeover",
-        Bug::LevelRaisedTooEarly => "versions",
-        Bug::RangeMissesDeletes => "transact",
-        Bug::ShardFollowsPlanAlone
-        | Bug::FreedShardIsNotClaimed
-        | Bug::JobOnlyLocks
-        | Bug::OnePermitTooMany => "recipes",
-        Bug::PlainPutUnchecked
-        | Bug::CallerLostInBatch
-        | Bug::ClientIdWithoutOwner
-        | Bug::StalePolicyAfterSnapshot => "auth",
-        Bug::DefragmentLosesFlush | Bug::DefragmentNotSynced => "defragmentation",
-        Bug::OldAddressIsKept
-        | Bug::CopiedDirectoryIsAccepted
-        | Bug::FoundsBesideSilent
-        | Bug::FoundsBesideMember
-        | Bug::FoundsWithTooFew
-        | Bug::FoundsWithoutReservation
-        | Bug::FounderWithWritesWithdraws
-        | Bug::RevisionsBeginAtOne
-        | Bug::LeavesWithoutRemoval
-        | Bug::SilentVotersOutnumber
-        | Bug::FoundsWithoutRecheck
-        | Bug::ReadyWithoutVote
-        | Bug::SurvivorIsForgotten
-        | Bug::SilenceBeginsAnew
-        | Bug::ShutdownGivesUpEarly
-        | Bug::SessionsAreNotAwaited
-        | Bug::LostGroupIsKept
-        | Bug::FailedLookupRestartsWait
-        | Bug::InterruptedRefoundingIsEmpty
-        | Bug::TailKeepsRevisions
-        | Bug::SplitBrainIsNotSought => "replicas",
-        Bug::SwapKeepsNonce
-        | Bug::RenewsOtherGroup
-        | Bug::LongerPermitIsForgotten
-        | Bug::ServesWithoutPermit
-        | Bug::SessionOutlivesPermit
-        | Bug::ClaimsEarly
-        | Bug::ClaimsWithOlderData
-        | Bug::AnyVoterClaims
-        | Bug::VoterClaimsOtherGroup
-        | Bug::ClosesWithoutSaving
-        | Bug::ClaimRepeatsRevisions
-        | Bug::ClaimEndsLiveSessions
-        | Bug::BlankIsClaimedAtOnce
-        | Bug::BlankNeedsNoPermit
-        | Bug::SavedDoesNotWait
-        | Bug::SavedInEarlierGroup
-        | Bug::JointStepIsSkipped
-        | Bug::ForeignDataCounts
-        | Bug::LaterGroupCounts
-        | Bug::RevertedDirectoryCounts
-        | Bug::OldNonceAdmits
-        | Bug::RestoreIgnoresClock
-        | Bug::WritesDoNotWait
-        | Bug::SaveIgnoresRecord
-        | Bug::WholeSaveNeedsNoRecord
-        | Bug::ChangesAreDroppedFirst
-        | Bug::SavedStateIsReadFirst
-        | Bug::LaggingSaverDropsChanges
-        | Bug::AppendFollowsAnySave
-        | Bug::MovedDataStaysHidden
-        | Bug::JobStartIsNotSaved => "anchor",
-        Bug::SavedStateIsNotChecked
-        | Bug::TooLargeIsOk
-        | Bug::QuotaIsIgnored
-        | Bug::TakeoverDoesNotWait => "saves",
-        Bug::PermitCountsFromAnswer
-        | Bug::WaitsAreAdded
-        | Bug::NotesOutliveNonce
-        | Bug::ClaimsBesideLeader
-        | Bug::LeaderWithoutStoreStays
-        | Bug::StalledMemberStays
-        | Bug::CrashingVotersStay => "lasting",
-        Bug::StaleRecordIsTrusted
-        | Bug::WaitOutlivesTimeline
-        | Bug::ResumesAfterFailover
-        | Bug::ClaimsBesideOtherPrimary
-        | Bug::ResumesWithoutAsking
-        | Bug::OldPrimaryFounds => "failover",
-        Bug::MissedSlotsLeaveNoTrace | Bug::StartOutlastsOutage | Bug::DropCountsAsDeath => {
-            "rollouts"
-        }
+/// The scenario of runs that search for a certain mutant.
+fn scenario_for(mutant: Mutant) -> &'static str {
+    match mutant {
+        Mutant::StartEndsOtherSessions | Mutant::EarlierRenewalsIgnored => "takeover",
+        Mutant::LevelRaisedTooEarly => "versions",
+        Mutant::RangeMissesDeletes => "transact",
+        Mutant::ShardFollowsPlanAlone
+        | Mutant::FreedShardIsNotClaimed
+        | Mutant::JobOnlyLocks
+        | Mutant::OnePermitTooMany => "recipes",
+        Mutant::PlainPutUnchecked
+        | Mutant::CallerLostInBatch
+        | Mutant::ClientIdWithoutOwner
+        | Mutant::StalePolicyAfterSnapshot => "auth",
+        Mutant::DefragmentLosesFlush | Mutant::DefragmentNotSynced => "defragmentation",
+        Mutant::OldAddressIsKept
+        | Mutant::CopiedDirectoryIsAccepted
+        | Mutant::FoundsBesideSilent
+        | Mutant::FoundsBesideMember
+        | Mutant::FoundsWithTooFew
+        | Mutant::FoundsWithoutReservation
+        | Mutant::FounderWithWritesWithdraws
+        | Mutant::RevisionsBeginAtOne
+        | Mutant::LeavesWithoutRemoval
+        | Mutant::SilentVotersOutnumber
+        | Mutant::FoundsWithoutRecheck
+        | Mutant::ReadyWithoutVote
+        | Mutant::SurvivorIsForgotten
+        | Mutant::SilenceBeginsAnew
+        | Mutant::ShutdownGivesUpEarly
+        | Mutant::SessionsAreNotAwaited
+        | Mutant::LostGroupIsKept
+        | Mutant::FailedLookupRestartsWait
+        | Mutant::InterruptedRefoundingIsEmpty
+        | Mutant::TailKeepsRevisions
+        | Mutant::SplitBrainIsNotSought => "replicas",
+        Mutant::SwapKeepsNonce
+        | Mutant::RenewsOtherGroup
+        | Mutant::LongerPermitIsForgotten
+        | Mutant::ServesWithoutPermit
+        | Mutant::SessionOutlivesPermit
+        | Mutant::ClaimsEarly
+        | Mutant::ClaimsWithOlderData
+        | Mutant::AnyVoterClaims
+        | Mutant::VoterClaimsOtherGroup
+        | Mutant::ClosesWithoutSaving
+        | Mutant::ClaimRepeatsRevisions
+        | Mutant::ClaimEndsLiveSessions
+        | Mutant::BlankIsClaimedAtOnce
+        | Mutant::BlankNeedsNoPermit
+        | Mutant::SavedDoesNotWait
+        | Mutant::SavedInEarlierGroup
+        | Mutant::JointStepIsSkipped
+        | Mutant::ForeignDataCounts
+        | Mutant::LaterGroupCounts
+        | Mutant::RevertedDirectoryCounts
+        | Mutant::OldNonceAdmits
+        | Mutant::RestoreIgnoresClock
+        | Mutant::WritesDoNotWait
+        | Mutant::SaveIgnoresRecord
+        | Mutant::WholeSaveNeedsNoRecord
+        | Mutant::ChangesAreDroppedFirst
+        | Mutant::SavedStateIsReadFirst
+        | Mutant::LaggingSaverDropsChanges
+        | Mutant::AppendFollowsAnySave
+        | Mutant::MovedDataStaysHidden
+        | Mutant::JobStartIsNotSaved => "anchor",
+        Mutant::SavedStateIsNotChecked
+        | Mutant::TooLargeIsOk
+        | Mutant::QuotaIsIgnored
+        | Mutant::TakeoverDoesNotWait => "saves",
+        Mutant::PermitCountsFromAnswer
+        | Mutant::WaitsAreAdded
+        | Mutant::NotesOutliveNonce
+        | Mutant::ClaimsBesideLeader
+        | Mutant::LeaderWithoutStoreStays
+        | Mutant::StalledMemberStays
+        | Mutant::CrashingVotersStay => "lasting",
+        Mutant::StaleRecordIsTrusted
+        | Mutant::WaitOutlivesTimeline
+        | Mutant::ResumesAfterFailover
+        | Mutant::ClaimsBesideOtherPrimary
+        | Mutant::ResumesWithoutAsking
+        | Mutant::OldPrimaryFounds => "failover",
+        Mutant::MissedSlotsLeaveNoTrace
+        | Mutant::StartOutlastsOutage
+        | Mutant::DropCountsAsDeath => "rollouts",
         _ => "",
     }
 }
 
-/// The only faults in runs that search for a certain bug, if others would hide it.
-fn mix_for(bug: Bug) -> Option<&'static str> {
-    match bug {
+/// The only faults in runs that search for a certain mutant, if others would hide it.
+fn mix_for(mutant: Mutant) -> Option<&'static str> {
+    match mutant {
         // Lease reads rely on clocks that do not stop.
-        Bug::LeaseReadWithoutConditions => Some("Suspend"),
-        Bug::LateFollowIsAnswered => Some("Twice"),
-        Bug::DefragmentNotSynced => Some("PowerLoss,PowerLossOfAll"),
-        Bug::ReportsAnotherHash => Some("Kill"),
-        Bug::UntrustedIsOpened | Bug::TrustedTooEarly => Some("Distrust,PowerLoss,Point"),
+        Mutant::LeaseReadWithoutConditions => Some("Suspend"),
+        Mutant::LateFollowIsAnswered => Some("Twice"),
+        Mutant::DefragmentNotSynced => Some("PowerLoss,PowerLossOfAll"),
+        Mutant::ReportsAnotherHash => Some("Kill"),
+        Mutant::UntrustedIsOpened | Mutant::TrustedTooEarly => Some("Distrust,PowerLoss,Point"),
         _ => None,
     }
 }
 
-/// Whether a bug only shows if the power is lost right after a process was killed. Simulated faults rarely hit that
+/// Whether a mutant only shows if the power is lost right after a process was killed. Simulated faults rarely hit that
 /// moment.
-fn needs_recording(bug: Bug) -> bool {
-    bug == Bug::FoundNamesNotSynced
+fn needs_recording(mutant: Mutant) -> bool {
+    mutant == Mutant::FoundNamesNotSynced
 }
 
-/// Runs one seed, of a simulation or a recording, with a bug. Returns the violations, if there are any.
-fn try_bug(bug: Bug, seed: u64, processor: usize) -> Option<String> {
-    let bugs = format!("{bug:?}");
-    let report = match needs_recording(bug) {
-        true => recording_with(seed, &bugs, processor),
-        false => child_with(seed, &bugs, processor),
+/// Runs one seed, of a simulation or a recording, with a mutant. Returns the violations, if there are any.
+fn try_mutant(mutant: Mutant, seed: u64, processor: usize) -> Option<String> {
+    let mutants = format!("{mutant:?}");
+    let report = match needs_recording(mutant) {
+        true => recording_with(seed, &mutants, processor),
+        false => child_with(seed, &mutants, processor),
     };
     let violations = report["violations"].as_array().into_iter().flatten();
     let texts: Vec<_> = violations.take(2).filter_map(Value::as_str).collect();
     (!texts.is_empty()).then(|| texts.join(" "))
 }
 
-/// Runs each bug with the seed that has found it before. Returns the violations of each.
-pub fn find_again(bugs: &[(Bug, u64)]) -> Vec<Option<String>> {
-    let found = Mutex::new(vec![None; bugs.len()]);
-    on_all_processors(0, bugs.len() as u64, |index, processor| {
-        let (bug, seed) = bugs[index as usize];
-        let violations = try_bug(bug, seed, processor);
+/// Runs each mutant with the seed that has found it before. Returns the violations of each.
+pub fn find_again(mutants: &[(Mutant, u64)]) -> Vec<Option<String>> {
+    let found = Mutex::new(vec![None; mutants.len()]);
+    on_all_processors(0, mutants.len() as u64, |index, processor| {
+        let (mutant, seed) = mutants[index as usize];
+        let violations = try_mutant(mutant, seed, processor);
         found.lock().unwrap()[index as usize] = violations;
         false
     });
     found.into_inner().unwrap()
 }
 
-/// Searches for the first seed, of a simulation or a recording, that finds a bug. Returns the seed and the violation.
-pub fn find(bug: Bug, seeds: u64) -> Option<(u64, String)> {
+/// Searches for the first seed, of a simulation or a recording, that finds a mutant. Returns the seed and the violation.
+pub fn find(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
     let found = Mutex::new(None::<(u64, String)>);
     on_all_processors(1, seeds, |seed, processor| {
-        let Some(text) = try_bug(bug, seed, processor) else { return false };
+        let Some(text) = try_mutant(mutant, seed, processor) else { return false };
         let mut found = found.lock().unwrap();
         if found.as_ref().is_none_or(|(first, _)| seed < *first) {
             *found = Some((seed, text));

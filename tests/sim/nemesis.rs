@@ -68,7 +68,7 @@ enum Fault {
     LateRenewal,
 }
 
-/// The faults of normal runs. `Suspend` is only used by runs that search for a certain bug, because sessions give no
+/// The faults of normal runs. `Suspend` is only used by runs that search for a certain mutant, because sessions give no
 /// guarantees on a suspended machine.
 const ALL: [Fault; 27] = [
     Fault::Reject,
@@ -168,7 +168,7 @@ impl Nemesis {
         let mut points = Point::ALL.to_vec();
         // Only replicas reach these.
         points.retain(|point| !crate::replicas::POINTS.contains(point));
-        // The variables `MIX` and `POINTS` limit the faults of a run that searches for a bug.
+        // The variables `MIX` and `POINTS` limit the faults of a run that searches for a mutant.
         let named =
             |list: &str, it: &dyn Debug| list.split(',').any(|name| name == format!("{it:?}"));
         if let Ok(only) = std::env::var("MIX") {

@@ -1,4 +1,4 @@
-//! Faults at named points of the code, and known bugs that are enabled again.
+//! Faults at named points of the code, and the mutants that are enabled.
 //!
 //! An armed point fires when the first member reaches it. If it is a power loss, the disk of that member keeps its
 //! contents of that moment. The member still runs until the end of the step, but nothing that it writes or sends in
@@ -9,7 +9,7 @@ use crate::dice::Dice;
 use crate::disk;
 use crate::group::{Setup, dir};
 use crate::net::{CLIENT_HOSTS, HostId, Net, SIMULATION};
-use quorate::sim::{Bug, FreeSpace, Hook, Point};
+use quorate::sim::{FreeSpace, Hook, Mutant, Point};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,7 +33,7 @@ struct Inner {
     net: Net,
     book: Book,
     dirs: Vec<PathBuf>,
-    bugs: Vec<Bug>,
+    mutants: Vec<Mutant>,
     state: Mutex<State>,
 }
 
@@ -69,10 +69,10 @@ const PREEMPTED: u64 = 100;
 const BETWEEN_PREEMPTED: u64 = 8;
 
 impl Points {
-    /// Points for members with directories in `root`. The variable `BUGS` names the bugs to enable.
+    /// Points for members with directories in `root`. The variable `MUTANTS` names the mutants to enable.
     pub fn new(dice: Dice, net: Net, book: Book, root: &Path, setup: &Setup) -> Self {
         let dirs = (0..setup.members).map(|index| dir(root, index)).collect();
-        let bugs = enabled_bugs();
+        let mutants = enabled_mutants();
         let state = State {
             dice,
             armed: Vec::new(),
@@ -81,7 +81,7 @@ impl Points {
             fired: BTreeMap::new(),
             differing: BTreeSet::new(),
         };
-        Self(Arc::new(Inner { net, book, dirs, bugs, state: Mutex::new(state) }))
+        Self(Arc::new(Inner { net, book, dirs, mutants, state: Mutex::new(state) }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -126,11 +126,11 @@ impl Points {
     }
 }
 
-/// The bugs that the variable `BUGS` names.
-pub fn enabled_bugs() -> Vec<Bug> {
-    let names = std::env::var("BUGS").unwrap_or_default();
+/// The mutants that the variable `MUTANTS` names.
+pub fn enabled_mutants() -> Vec<Mutant> {
+    let names = std::env::var("MUTANTS").unwrap_or_default();
     let names = names.split(',').filter(|name| !name.is_empty());
-    names.map(|name| Bug::named(name).expect("a bug of that name")).collect()
+    names.map(|name| Mutant::named(name).expect("a mutant of that name")).collect()
 }
 
 /// Pauses the thread that is at a point, so that others run first.
@@ -188,11 +188,11 @@ impl Hook for Points {
         Some(PROCESS_NAME)
     }
 
-    fn bug(&self, bug: Bug) -> bool {
+    fn mutant(&self, mutant: Mutant) -> bool {
         let differs = |host: HostId| {
             host != SIMULATION && self.state().differing.contains(&(usize::from(host) - 1))
         };
-        self.0.bugs.contains(&bug)
-            || (bug == Bug::ReportsAnotherHash && differs(self.0.net.running()))
+        self.0.mutants.contains(&mutant)
+            || (mutant == Mutant::ReportsAnotherHash && differs(self.0.net.running()))
     }
 }

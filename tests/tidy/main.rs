@@ -5,8 +5,8 @@
 
 mod dependencies;
 mod imports;
-mod known_bugs;
 mod layers;
+mod mutants;
 mod names;
 
 use dependencies::LIVES_IN;

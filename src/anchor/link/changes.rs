@@ -16,7 +16,7 @@ use crate::anchor::keys::AnchorKeys;
 use crate::anchor::objects::{
     AnchorChange, AnchorError, AnchorRecord, DataPosition, SavedState, StoredForm,
 };
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::mvcc::merge_changes;
 use crate::util::erased::sort_by_key;
 use crate::util::poison::IgnorePoison;
@@ -43,21 +43,21 @@ pub(crate) struct RecordedSave {
 impl RecordedSave {
     fn check(&self, record: &AnchorRecord) -> Result<(), AnchorError> {
         let away = |text: &str| Err(AnchorError::Away(text.to_owned()));
-        if bug(Bug::SaveIgnoresRecord) {
+        if mutant(Mutant::SaveIgnoresRecord) {
             return Ok(());
         }
         if !record.is_open_for(self.position.group.id) {
             return away("the anchor's record does not name this group now");
         }
         let Some(after) = self.after else {
-            if bug(Bug::LaggingSaverDropsChanges) {
+            if mutant(Mutant::LaggingSaverDropsChanges) {
                 return Ok(());
             }
             // Only the changes have the later writes, so they must not be dropped.
             let is_behind = record.saved > Some(self.position);
             return if is_behind { away("another replica has saved more") } else { Ok(()) };
         };
-        if bug(Bug::AppendFollowsAnySave) {
+        if mutant(Mutant::AppendFollowsAnySave) {
             return Ok(());
         }
         // After the save of another replica, the number of the change may be in use.
@@ -122,7 +122,7 @@ impl AnchorLink {
             // In the other order, a whole save could drop the changes of the saved state that was
             // read.
             let mut early = None;
-            if bug(Bug::SavedStateIsReadFirst) {
+            if mutant(Mutant::SavedStateIsReadFirst) {
                 early = Some(self.read_saved_state_alone().await?);
             }
             let changes = self.read_changes().await?;

@@ -16,7 +16,7 @@
 
 use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::codec::layout::{Layout, layout};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::{LostWrites, StoreTimeline};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -219,7 +219,7 @@ impl AnchorRecord {
         if self.stamp.is_none_or(|stamp| stamp.system != timeline.system) {
             self.stamp = Some(timeline);
         }
-        if bug(Bug::StaleRecordIsTrusted) {
+        if mutant(Mutant::StaleRecordIsTrusted) {
             self.stamp = Some(timeline);
         }
         if self.is_stale() {

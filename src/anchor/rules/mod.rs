@@ -81,7 +81,7 @@ use super::objects::{
 };
 use crate::api::founding::EarlierRevisions;
 use crate::api::locate::GroupOrigin;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::LostWrites;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -257,7 +257,7 @@ impl SeenRecord {
     /// Takes the longer of this replica's wait and the noted one. They may overlap: if two replicas
     /// have both waited for the same 16 s, the sum of 32 s would allow a claim during the permit.
     fn take_noted_wait(&mut self) {
-        if bug(Bug::WaitsAreAdded) {
+        if mutant(Mutant::WaitsAreAdded) {
             self.waited += self.noted_wait();
         }
         self.waited = self.waited.max(self.noted_wait());
@@ -311,7 +311,7 @@ impl AnchorRules {
             .is_some_and(|(old, new)| old.system == new.system && old.number > new.number);
         // After a failover an old nonce can come back, although a claim has replaced it meanwhile.
         let mut is_same_timeline = before == record.read_on;
-        if bug(Bug::WaitOutlivesTimeline) {
+        if mutant(Mutant::WaitOutlivesTimeline) {
             is_same_timeline = true;
         }
         let is_same =
@@ -400,7 +400,7 @@ impl AnchorRules {
         let Some(SeenRecord { record, saved_state, .. }) = &self.seen else {
             return DataOrigin::Unknown;
         };
-        if bug(Bug::ForeignDataCounts) {
+        if mutant(Mutant::ForeignDataCounts) {
             return DataOrigin::Counts;
         }
         let saved = match record.saved.map(|saved| Some(saved.group)).or(*saved_state) {
@@ -416,7 +416,7 @@ impl AnchorRules {
         let mut has_proof = self.is_adopting
             || record.is_stale()
             || self.held.is_some_and(|held| held.group == group.id);
-        if bug(Bug::LaterGroupCounts) {
+        if mutant(Mutant::LaterGroupCounts) {
             has_proof = true;
         }
         if is_related && (!is_later || has_proof) {
@@ -428,7 +428,7 @@ impl AnchorRules {
 
     /// Rule 11: the nonces with which `process` can join. `None` if it has not asked before.
     pub(crate) fn nonces_for_joiner(&mut self, now: Instant, process: u64) -> Option<Vec<u64>> {
-        if bug(Bug::OldNonceAdmits) {
+        if mutant(Mutant::OldNonceAdmits) {
             return Some(self.nonces.clone());
         }
         self.joiners.ask(now, process, self.permit)
@@ -461,7 +461,7 @@ impl AnchorRules {
 
     /// Rule 13: `left` is the rest of the permit in an answer of this replica's leader.
     pub(crate) fn note_leaders_permit(&mut self, now: Instant, left: Duration) {
-        if bug(Bug::ClaimsBesideLeader) {
+        if mutant(Mutant::ClaimsBesideLeader) {
             return;
         }
         if !left.is_zero() {
@@ -526,7 +526,7 @@ impl AnchorRules {
         let passed = now - old.since;
         let rest = old.record.permit().saturating_sub(passed - passed / CLOCK_PART);
         let mut permit = self.permit.max(rest);
-        if bug(Bug::LongerPermitIsForgotten) {
+        if mutant(Mutant::LongerPermitIsForgotten) {
             permit = self.permit;
         }
         let permit_ms = permit.as_millis() as u32;
@@ -534,10 +534,10 @@ impl AnchorRules {
         let mut record = AnchorRecord { nonce, phase, permit_ms, notes, ..old.record.clone() };
         record.waiting.clear();
         record.stamp = record.read_on;
-        if bug(Bug::SwapKeepsNonce) {
+        if mutant(Mutant::SwapKeepsNonce) {
             record.nonce = old.record.nonce;
         }
-        if bug(Bug::NotesOutliveNonce) {
+        if mutant(Mutant::NotesOutliveNonce) {
             record.notes = old.record.notes;
         }
         RecordSwap { version: old.version.clone(), record }
@@ -567,10 +567,10 @@ impl AnchorRules {
             Some(named) if named == group => old.record.phase != RecordPhase::Closed,
             Some(named) => named < group && may_replace,
         };
-        if bug(Bug::BlankNeedsNoPermit) {
+        if mutant(Mutant::BlankNeedsNoPermit) {
             may_write |= old.record.group.is_none();
         }
-        if bug(Bug::RenewsOtherGroup) {
+        if mutant(Mutant::RenewsOtherGroup) {
             may_write |= old.record.group.is_some_and(|named| named != group);
         }
         let mut swap = self.swap_over(now, old, nonce, RecordPhase::Serving);
@@ -588,7 +588,7 @@ impl AnchorRules {
         let old = self.current().filter(|old| old.record.names(position.group.id))?;
         let mut swap = self.swap_over(now, old, nonce, RecordPhase::Closed);
         swap.record.waiting = std::mem::take(&mut swap.record.members);
-        if bug(Bug::ClosesWithoutSaving) {
+        if mutant(Mutant::ClosesWithoutSaving) {
             return Some(swap);
         }
         swap.record.saved = Some(position);
@@ -617,10 +617,10 @@ impl AnchorRules {
             }
             _ => permit + permit / CLOCK_PART,
         };
-        if bug(Bug::BlankIsClaimedAtOnce) {
+        if mutant(Mutant::BlankIsClaimedAtOnce) {
             wait = if record.group.is_none() { Duration::ZERO } else { wait };
         }
-        if bug(Bug::ClaimsEarly) {
+        if mutant(Mutant::ClaimsEarly) {
             wait = permit / 2;
         }
         let left = wait.saturating_sub(*waited);
@@ -661,7 +661,7 @@ impl AnchorRules {
         let unknown = if has_waited { old.record.permit().as_micros() as u64 } else { 0 };
         let last = old.record.revision.saturating_add(unknown).max(kept);
         let mut first_revision = restored.unwrap_or_default().and_up_to(last).first_revision(clock);
-        if bug(Bug::ClaimRepeatsRevisions) {
+        if mutant(Mutant::ClaimRepeatsRevisions) {
             first_revision = old.record.revision.max(kept) + 2;
         }
         let predecessor = old.record.group.or(data.map(|data| data.group));
@@ -675,7 +675,7 @@ impl AnchorRules {
         record.members.insert(0, address);
         let has_served = predecessor.is_some() || old.record.revision > 0;
         let mut may_lack_writes = has_waited;
-        if bug(Bug::ClaimEndsLiveSessions) {
+        if mutant(Mutant::ClaimEndsLiveSessions) {
             may_lack_writes = true;
         }
         if has_served && may_lack_writes {

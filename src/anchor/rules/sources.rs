@@ -3,7 +3,7 @@
 use super::{AnchorRules, ClaimReason, ClaimSource};
 use crate::anchor::objects::{AnchorError, AnchorRecord, DataPosition};
 use crate::api::founding::{LeaseDeadlines, Tail};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 
 impl AnchorRules {
     /// Fails if the anchor is empty, although this replica knows that it has had data. Call it only
@@ -36,7 +36,7 @@ pub(crate) fn choose_source(
     own: Option<DataPosition>,
     saved_state: Result<Option<DataPosition>, AnchorError>,
 ) -> Result<ClaimSource, AnchorError> {
-    if bug(Bug::ClaimsWithOlderData) {
+    if mutant(Mutant::ClaimsWithOlderData) {
         // Any data of the claimant wins, however old.
         if own.is_some() {
             return Ok(ClaimSource::OwnData);

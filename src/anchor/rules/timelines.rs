@@ -22,7 +22,7 @@
 use super::{AnchorRules, CLOCK_PART, SeenRecord};
 use crate::anchor::objects::RecordPhase;
 use crate::api::locate::AnchorReport;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::StoreTimeline;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ impl AnchorRules {
         if its.number > own.number {
             self.note_later_timeline();
         }
-        if bug(Bug::ClaimsBesideOtherPrimary) {
+        if mutant(Mutant::ClaimsBesideOtherPrimary) {
             return;
         }
         // The renewals of that replica's group may go to a primary that this one does not read.
@@ -66,7 +66,7 @@ impl AnchorRules {
 
     /// The replica reads the old primary, so only a replica of the new one may found a successor.
     pub(super) fn note_later_timeline(&mut self) {
-        if bug(Bug::OldPrimaryFounds) {
+        if mutant(Mutant::OldPrimaryFounds) {
             return;
         }
         if let Some(seen) = &mut self.seen {
@@ -100,7 +100,7 @@ impl AnchorRules {
     /// its permit has expired, another timeline may have a later group. If `group` resumed, its
     /// fencing tokens would be lower than those of that group.
     pub(crate) fn forbids_resuming(&self, now: Instant, group: u128) -> bool {
-        if bug(Bug::ResumesAfterFailover) {
+        if mutant(Mutant::ResumesAfterFailover) {
             return false;
         }
         // The peers of an adopting replica may serve without any permit.

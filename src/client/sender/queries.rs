@@ -6,7 +6,7 @@ use crate::api::{Query, Request, Response};
 use crate::client::answers::unexpected;
 use crate::client::runtime::yield_now;
 use crate::error::Result;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::{Consistency, Revision, TxnOp, TxnOutcome};
 use crate::util::backoff::Backoff;
 use futures::future::BoxFuture;
@@ -86,7 +86,7 @@ impl RequestSender {
             // Members apply the log at different speeds. So the read demands the newest revision that the client has
             // seen. Otherwise a lagging member could return an older state than an earlier read did.
             let mut seen = self.0.revision_seen.load(Ordering::Relaxed);
-            if bug(Bug::SeenRevisionNotSent) {
+            if mutant(Mutant::SeenRevisionNotSent) {
                 seen = 0;
             }
             revision_min = revision_min.max((seen > 0).then(|| Revision::from(seen)));

@@ -12,7 +12,7 @@
 //! range, (2) is enough. If that count included its own writes, (1) compares create revisions.
 
 use super::write_set::WriteSet;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::{Compare, KeyRange, KeyValue, Op, Revision};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ impl ReadSet {
             Seen::Entries => Some(Compare::mod_revision(read.range.clone()).below(revision.next())),
         });
         let mut all: Vec<_> = keys.chain(nothing_newer).collect();
-        if bug(Bug::RangeMissesDeletes) {
+        if mutant(Mutant::RangeMissesDeletes) {
             return all;
         }
         let filled = self.ranges.values().filter(|read| read.count > 0);

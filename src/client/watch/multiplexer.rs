@@ -51,7 +51,7 @@ use crate::client::answers::unexpected;
 use crate::client::sender::{CallTarget, RequestSender, TIMEOUT_DEFAULT};
 use crate::codec::layout::Layout;
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::{Changes, Revision, limits};
 use crate::util::backoff::{Backoff, jitter, random};
 use crate::util::erased::{Gather, sort_by};
@@ -332,7 +332,7 @@ impl MultiplexerLoop {
             self.cursor_by_plan.insert(entry.plan.clone(), cursor);
             let WatchPlan { range, puts, deletes, prev } = entry.plan.clone();
             bytes += range.bytes();
-            if bug(Bug::WatchSkipsWhenItResumes) {
+            if mutant(Mutant::WatchSkipsWhenItResumes) {
                 // A watch that resumes on a new stream skips a revision.
                 if self.call > 1 && self.after == 0 {
                     next = Position { revision: next.revision.next(), sub: 0 };

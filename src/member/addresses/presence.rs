@@ -5,7 +5,7 @@ use crate::api::address;
 use crate::api::locate::{GroupOrigin, LastEntry, Locate, Located, MemberPresence, Presence};
 use crate::codec;
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::local_member::LocalMember;
 use crate::raft::Peer;
 use crate::raft::identity::Base;
@@ -27,7 +27,7 @@ impl LocalMember {
             false => leadership.address.as_deref().unwrap_or_default().to_owned(),
         };
         let mut has_no_writes = last.is_none_or(|id| id.index <= FIRST_ELECTION);
-        if bug(Bug::FounderWithWritesWithdraws) {
+        if mutant(Mutant::FounderWithWritesWithdraws) {
             has_no_writes = true;
         }
         let member = MemberPresence {
@@ -104,7 +104,7 @@ impl LocalMember {
 
     /// If `node` is another member of this group, dials it at its present address from now on.
     pub(crate) fn note_address(&self, node: &Presence) {
-        if bug(Bug::OldAddressIsKept) {
+        if mutant(Mutant::OldAddressIsKept) {
             return;
         }
         if self.peer(node).is_some() {
@@ -143,7 +143,7 @@ impl LocalMember {
 
 /// Fails if `new` and `running` are two processes with the same data directory.
 fn check_not_twins(new: &Presence, running: &Presence) -> Result<(), Error> {
-    if bug(Bug::CopiedDirectoryIsAccepted) {
+    if mutant(Mutant::CopiedDirectoryIsAccepted) {
         return Ok(());
     }
     let is_copy = new.incarnation == running.incarnation && new.process != running.process;

@@ -22,7 +22,7 @@ use crate::api::founding::Tail;
 use crate::api::founding::is_needed;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::lmdb::{DirectoryLock, MAP_STEP};
 use crate::mvcc::{
     BackupOrigin, BackupReader, Core, Generations, LogPosition, RecentFlushes, Store, View,
@@ -121,7 +121,7 @@ impl StoppedMember {
             let (store, before_tail) = self.with_log(&draft, tail, go_on)?;
             let view = store.view()?;
             let mut is_doubtful = tail == Tail::Renumber && !self.is_needed(&view)?;
-            if bug(Bug::TailKeepsRevisions) {
+            if mutant(Mutant::TailKeepsRevisions) {
                 is_doubtful = false;
             }
             let confirmed = before_tail.filter(|it| is_doubtful && *it < view.revision());

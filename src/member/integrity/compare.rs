@@ -32,7 +32,7 @@
 
 use super::repair::DistrustReason;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::local_member::LocalMember;
 use crate::raft::config::Quota;
 use crate::raft::replication::connection_log::ConnectionLog;
@@ -75,8 +75,8 @@ impl Comparison {
     pub(crate) fn report(&self) -> HashReport {
         let mut report = self.local.state.report();
         report.quota = self.quota.0;
-        if bug(Bug::ReportsAnotherHash) {
-            // The injected bug reports a hash that no other member has.
+        if mutant(Mutant::ReportsAnotherHash) {
+            // The mutant reports a hash that no other member has.
             let other = u128::from(self.local.identity.incarnation);
             report.checkpoints.iter_mut().for_each(|mark| mark.hash ^= other);
         }

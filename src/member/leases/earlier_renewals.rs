@@ -17,7 +17,7 @@
 //! so that its client can replace the session's keys before they expire.
 
 use crate::codec::layout::Layout;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::local_member::LocalMember;
 use crate::raft::replication::network::{method, read_answer};
 use crate::util::erased::Unordered;
@@ -35,7 +35,7 @@ pub(super) const ELECTION_HEARTBEATS: u32 = 15;
 pub(super) fn shorten_sessions(local: &LocalMember, term: u64) -> BoxFuture<'_, ()> {
     Box::pin(async move {
         let unrenewed_for = unrenewed_for(local, term).await;
-        if bug(Bug::EarlierRenewalsIgnored) {
+        if mutant(Mutant::EarlierRenewalsIgnored) {
             local.state.lessor.shorten_sessions(term, Duration::MAX, local.sessions());
             return;
         }

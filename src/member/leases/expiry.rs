@@ -15,7 +15,7 @@
 use super::earlier_renewals::shorten_sessions;
 use super::ticks::{apply, interregnum, log_deadlines, wait_for_own_ticks};
 use crate::api::{Call, Command, Request};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::member::local_member::LocalMember;
 use crate::types::LeaseId;
 use crate::util::world::skipped_time;
@@ -99,7 +99,7 @@ async fn run_lease_clock(local: &LocalMember, term: u64) {
         // Look for any new answer of a quorum, and ignore its age: with a slow disk or network, every answer is old.
         let has_majority = last.replace(answered) != Some(answered) || is_alone;
         let mut may_expire = has_majority && local.may_serve();
-        if bug(Bug::ExpireOutlivesTerm) {
+        if mutant(Mutant::ExpireOutlivesTerm) {
             may_expire = true;
         }
         if may_expire {
@@ -122,7 +122,7 @@ pub(crate) fn expire(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
             let command = Command::Expire { deciding_term, leases: leases.clone() };
             let is_done = apply(&local, command).await;
             point(Point::LeaseExpired);
-            if bug(Bug::ExpireOutlivesTerm) {
+            if mutant(Mutant::ExpireOutlivesTerm) {
                 // A deposed leader insists on its decision.
                 if !is_done {
                     expire_on_next_leader(&local, deciding_term, &leases).await;
@@ -135,7 +135,7 @@ pub(crate) fn expire(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Only for the injected bug [`Bug::ExpireOutlivesTerm`]: sends this leader's `Expire` command to the next leader.
+/// Only for the mutant [`Mutant::ExpireOutlivesTerm`]: sends this leader's `Expire` command to the next leader.
 async fn expire_on_next_leader(local: &LocalMember, deciding_term: u64, leases: &[LeaseId]) {
     for _ in 0..100 {
         sleep(local.timing.heartbeat).await;

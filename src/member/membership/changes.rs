@@ -27,7 +27,7 @@ use crate::api::level::{Level, Levels};
 use crate::api::{Join, MembershipChange, Response, address};
 use crate::codec;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::local_member::LocalMember;
 use crate::raft::Types;
 use crate::raft::calls::{self, Trigger};
@@ -474,7 +474,7 @@ fn propose_retaining<'a>(
 fn required_joint(members: &Membership, change: &ChangeMembers<u64, Peer>) -> Option<Membership> {
     let ChangeMembers::ReplaceAllVoters(new) = change else { return None };
     let [old] = &members.get_joint_config()[..] else { return None };
-    if bug(Bug::JointStepIsSkipped) {
+    if mutant(Mutant::JointStepIsSkipped) {
         return None;
     }
     if old == new {

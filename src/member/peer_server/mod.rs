@@ -10,7 +10,7 @@ use super::context::MemberContext;
 use super::space::quota::RESERVE_MIN;
 use crate::codec::layout::{Input, Layout};
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb;
 use crate::logging::LoggedCondition;
 use crate::mvcc::{ANOTHER_VERSION, LoadError};
@@ -413,7 +413,7 @@ impl PeerServer {
         point(Point::SnapshotEnd);
         let guard = self.blocking(move || incoming_snapshots::finish(guard, finish)).await?;
         let (mut meta, loaded) = self.snapshots.take(from, guard).ok_or_else(not_begun)?;
-        if bug(Bug::SnapshotWithOtherMeta) {
+        if mutant(Mutant::SnapshotWithOtherMeta) {
             // The metadata claims one more entry than the snapshot contains.
             if let Some(last) = &mut meta.last_log_id {
                 last.index += 1;

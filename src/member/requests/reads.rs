@@ -9,7 +9,7 @@ use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestRecord, RequestTimes, kind_of_txn, record_immediate};
 use crate::api::{self, Query, Request, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::mvcc::{self, View};
 use crate::raft::run_blocking;
 use crate::telemetry::metrics::names::RequestKind;
@@ -132,7 +132,7 @@ impl Gateway {
     ) -> Result<(), Error> {
         let (started, deadline) = (record.times.arrived, record.times.deadline);
         let mut needs_index = consistency == Consistency::Linearizable;
-        if bug(Bug::ReadWithoutIndex) {
+        if mutant(Mutant::ReadWithoutIndex) {
             needs_index = false;
         }
         if needs_index {

@@ -20,7 +20,7 @@ use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestTimes, WriteProgress, WriteRecord};
 use crate::api::{Applied, CommandKind, EncodedProposal, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::member::admission::run_in_task;
 use crate::member::context::MemberContext;
 use crate::member::raise_level::wait_for_served_level;
@@ -61,7 +61,7 @@ impl Gateway {
         let is_of_leader =
             |proposal: &EncodedProposal| proposal.summary.kind == CommandKind::OfLeader;
         let mut is_forbidden = proposals.iter().any(is_of_leader);
-        if bug(Bug::ExpireOutlivesTerm) {
+        if mutant(Mutant::ExpireOutlivesTerm) {
             is_forbidden = false;
         }
         if is_forbidden {
@@ -196,7 +196,7 @@ impl Gateway {
         let late = || {
             let waited = started.elapsed();
             let error = Error::from(Reason::DeadlinePassed { waited });
-            if bug(Bug::RefusedMayHaveHappened) {
+            if mutant(Mutant::RefusedMayHaveHappened) {
                 return Attempt::Answered(Err(error));
             }
             Attempt::Answered(Err(error.unknown_outcome()))

@@ -45,7 +45,7 @@ use super::versioned_map::{
     Range, ScanOrder, VersionedEntry, VersionedMap, pack_slot, unpack_slot,
 };
 use crate::api::Position;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::tuning::tuning;
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -383,7 +383,7 @@ impl RecentFlushes {
         let one = self.small.first().or(self.indexed.parts.last().map(|part| &part.memtable))?;
         let key_hash = one.changes.key_hash(key);
         let newest = |memtable: &'_ Arc<Memtable>| memtable.changes.newest_hashed(key_hash, key);
-        if bug(Bug::CacheReturnsOlderValue) {
+        if mutant(Mutant::CacheReturnsOlderValue) {
             let found = self.small.iter().rev().find_map(|it| Some((it, newest(it)?)));
             let small = || found.and_then(|(it, number)| Some(&it.changes.entry(number)?.value));
             return self.indexed.newest_change(key_hash, key).or_else(small);

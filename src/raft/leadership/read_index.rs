@@ -12,7 +12,7 @@
 
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::mvcc::LogPosition;
 use crate::raft::calls;
 use crate::raft::config::Timing;
@@ -111,7 +111,7 @@ impl ReadIndexContext {
     /// in the current term.
     async fn confirm(&self) -> Result<LogPosition, Error> {
         let mut policy = ReadPolicy::ReadIndex;
-        if bug(Bug::LeaseReadWithoutConditions) {
+        if mutant(Mutant::LeaseReadWithoutConditions) {
             policy = ReadPolicy::LeaseRead;
         }
         match calls::get_read_log_id(&self.raft, policy).await {

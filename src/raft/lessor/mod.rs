@@ -29,7 +29,7 @@ pub(crate) mod long_leases;
 use crate::api::LeaseTick;
 use crate::api::member_leases::may_be_session;
 use crate::error::Reason;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::mvcc::{LeaseChange, LeaseTime, StoredLease};
 use crate::types::{LeaseId, limits};
 use crate::util::poison::IgnorePoison;
@@ -150,7 +150,7 @@ impl Lessor {
         begun.long.grants = logged.grants;
         for StoredLease { id, ttl, deadline } in leases.iter().copied() {
             let mut left = ttl;
-            if bug(Bug::NewLeaderShortensLeases) {
+            if mutant(Mutant::NewLeaderShortensLeases) {
                 left /= 8;
             }
             let due = later(now, left).min(deadline.unwrap_or(Duration::MAX));

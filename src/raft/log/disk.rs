@@ -29,7 +29,7 @@ use super::segment::{self, LogBatch, LogBatches, Segment, SegmentError, Window};
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
 use crate::error::Fault;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb::{self, OpenDirectory};
 use crate::logging::LoggedCondition;
 use crate::raft::format::entry_bytes;
@@ -167,7 +167,7 @@ impl Disk {
         let last = last_entry(&index, &values)?;
         let next = index.next();
         let mut tail = end.as_ref();
-        if bug(Bug::TailNotRewritten) {
+        if mutant(Mutant::TailNotRewritten) {
             tail = None;
         }
         if let Some(End { newest, last, .. }) = tail {

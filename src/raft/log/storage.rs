@@ -2,7 +2,7 @@
 
 use super::writer::LogJob;
 use super::{LogStore, READ_BYTES_MAX, STAGED_BYTES_MAX, io_error};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::raft::{Entry, LogId, Types, Vote, trace_entry};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use std::fmt::Debug;
@@ -60,7 +60,7 @@ impl RaftLogStorage<Types> for LogStore {
         let (done, written) = oneshot::channel();
         let vote = *vote;
         self.submit(&mut self.shared(), |_| LogJob::Vote { vote, done }).map_err(io_error)?;
-        if bug(Bug::VoteNotSynced) {
+        if mutant(Mutant::VoteNotSynced) {
             point(Point::LogVoteSaved);
             self.shared().vote = Some(vote);
             return Ok(());

@@ -13,7 +13,7 @@ use super::record::Meta;
 use super::{Flushed, LogStore, SharedLog};
 use crate::codec::layout::Layout;
 use crate::error::Fault;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb::KnownFile;
 use crate::logging::{Library, quiet};
 use crate::raft::{Entry, LogId, Types, Vote};
@@ -157,7 +157,7 @@ pub(super) fn writer(
         }
         point(Point::LogBatch);
         let mut jobs = mem::take(&mut queued);
-        if bug(Bug::AcknowledgeBeforeSync) {
+        if mutant(Mutant::AcknowledgeBeforeSync) {
             acknowledge_too_early(&mut jobs);
         }
         let written = match &failed {
@@ -197,7 +197,7 @@ fn last_append(jobs: &[LogJob]) -> Option<u64> {
     })
 }
 
-/// For the injected bug [`Bug::AcknowledgeBeforeSync`]: tells openraft that entries are durable before they are
+/// For the mutant [`Mutant::AcknowledgeBeforeSync`]: tells openraft that entries are durable before they are
 /// written.
 fn acknowledge_too_early(jobs: &mut [LogJob]) {
     for job in jobs {

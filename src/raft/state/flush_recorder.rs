@@ -3,7 +3,7 @@
 //! into the copy as well.
 
 use crate::error::{Error, Fault};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::mvcc::{Flush, LoadError, Store};
 use crate::raft::rate_limit::{CountGuard, TransferCounter};
 use crate::util::poison::IgnorePoison;
@@ -120,7 +120,7 @@ impl FlushRecorder {
             if tail.is_too_long() {
                 return Err(DefragmentError::Overtaken);
             }
-            if bug(Bug::DefragmentLosesFlush) {
+            if mutant(Mutant::DefragmentLosesFlush) {
                 // A flush is skipped if another one follows it.
                 if tail.flushes.len() > 1 {
                     tail.flushes.pop_front();

@@ -64,7 +64,7 @@ use super::lessor::Lessor;
 use super::log::LogStore;
 use super::rate_limit::{CountGuard, TransferCounter, TransferLimit};
 use crate::error::{Error, ErrorKind, Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb::{self, DirectoryLock, ScanMarker, Worker};
 use crate::mvcc::{
     Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
@@ -279,7 +279,7 @@ impl State {
 
     /// Calls `then` when the log is on the disk up to `index`.
     fn when_durable(&self, index: u64, then: impl FnOnce(Result<(), Fault>) + Send + 'static) {
-        if bug(Bug::StateAheadOfLog) {
+        if mutant(Mutant::StateAheadOfLog) {
             return then(Ok(()));
         }
         let log = self.log.lock().ignore_poison().clone();
@@ -457,7 +457,7 @@ impl State {
     fn show(&self, version: StateVersion) {
         let progress = StateProgress::of(&version);
         let version = Arc::new(version);
-        if bug(Bug::AnsweredBeforeVisible) {
+        if mutant(Mutant::AnsweredBeforeVisible) {
             self.tell(progress);
         }
         point(Point::StateBeforePublish);

@@ -22,7 +22,7 @@
 
 use crate::codec::layout::Layout;
 use crate::error::Fault;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::log::{LogStore, io_error};
@@ -140,7 +140,7 @@ impl StateMachine {
                 SnapshotData::View(view) => copy(&self.state, *view)?,
             };
             let mut content = meta(&loaded.view()?)?;
-            if bug(Bug::SnapshotWithOtherMeta) {
+            if mutant(Mutant::SnapshotWithOtherMeta) {
                 content = wanted.clone();
             }
             if content != *wanted {

@@ -18,7 +18,7 @@ use super::keys::{QueueKeys, TaskState};
 use super::pauses::{LocalPauses, pause_after};
 use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::recipes::job::to_millis;
 use crate::recipes::support::retry::{Repeats, repeat_while, until_answered};
 use crate::recipes::support::session_key::SessionKey;
@@ -227,7 +227,7 @@ impl ClaimedTask {
         let pause = pause_after(earlier_drops);
         let due_ms = to_millis(read.client().system_time() + pause);
         let mut state = TaskState { due_ms, ..self.dropped() };
-        if bug(Bug::DropCountsAsDeath) {
+        if mutant(Mutant::DropCountsAsDeath) {
             state.drops = 0;
         }
         let cause_of_death = read.cause_of_death(state);

@@ -15,7 +15,7 @@ use super::keys::{ShardKeys, owner_prefix};
 use super::shard::{ClaimedShard, Shard};
 use crate::client::Session;
 use crate::error::{Reason, Result};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::recipes::support::range_mirror::{by_key, is_stored, number_after};
 use crate::recipes::support::range_watch::RangeWatch;
 use crate::recipes::support::retry::{report_retry, until_answered};
@@ -160,7 +160,7 @@ impl<'a> ShardClaims<'a> {
             shard.key.set_lost();
             return;
         }
-        if bug(Bug::FreedShardIsNotClaimed) {
+        if mutant(Mutant::FreedShardIsNotClaimed) {
             return;
         }
         self.may_be_free(index);
@@ -200,7 +200,7 @@ impl<'a> ShardClaims<'a> {
             let prefix = self.keys.owners.clone() + &owner_prefix(index);
             let key = SessionKey::new(self.session(), &prefix);
             let mut conditions = vec![Compare::absent(KeyRange::prefix(prefix))];
-            if bug(Bug::ShardFollowsPlanAlone) {
+            if mutant(Mutant::ShardFollowsPlanAlone) {
                 conditions.clear();
             }
             txn = txn.then(Op::txn(conditions, [key.put(self.name.clone())], []));

@@ -29,7 +29,7 @@ use super::session_key::{SessionKey, existing, first_entries};
 use super::shared_queue::{Admits, LocalWaiter};
 use crate::client::Session;
 use crate::error::{ErrorKind, Reason, Result};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::types::{
     Compare, Consistency, KeyRange, KeyValue, Op, OpResult, Revision, SortBy, recipe_prefix,
 };
@@ -134,7 +134,7 @@ impl WaitQueue {
             }
             let Some((key, revision)) = known.take() else { return Ok(()) };
             wait_until_deleted(entry.session(), &key, revision).await?;
-            if bug(Bug::LockWithoutRecheck) {
+            if mutant(Mutant::LockWithoutRecheck) {
                 return Ok(());
             }
         }

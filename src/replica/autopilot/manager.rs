@@ -5,7 +5,7 @@ use crate::anchor::link::AnchorLink;
 use crate::api::Response;
 use crate::api::locate::{Instruction, Locate, Presence};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::member::elections::hand_over;
@@ -119,7 +119,7 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftProgress) -
     // Otherwise a dead learner would stay for as long as the leader changes once a minute.
     let silence = |id: u64, known_for: Duration| {
         let mut earlier = reports.silences().find(|(member, _)| *member == id);
-        if bug(Bug::SilenceBeginsAnew) {
+        if mutant(Mutant::SilenceBeginsAnew) {
             earlier = None;
         }
         lag(own, metrics, id).1.unwrap_or(earlier.map_or(known_for, |it| it.1.max(known_for)))

@@ -34,7 +34,7 @@ use crate::api::founding::{LeaseDeadlines, Tail};
 use crate::api::locate::{GroupOrigin, Locate, Presence};
 use crate::client::relay::RelayRoute;
 use crate::error::Result;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::node::Entrance;
 use crate::raft::directories::retire::{self, Disposal};
 use crate::raft::identity::{
@@ -127,7 +127,7 @@ impl ReplicaDriver {
         });
         let name = self.roster.name.clone();
         let mut record = BootstrapRecord { group: group.id, name, founders, base: Some(base) };
-        if bug(Bug::RevisionsBeginAtOne) {
+        if mutant(Mutant::RevisionsBeginAtOne) {
             record.base.take_if(|base| base.is_empty());
         }
         if is_first_group {
@@ -148,7 +148,7 @@ impl ReplicaDriver {
         for (process, answer) in &probe.answers {
             let old = answer.located.callee.incarnation;
             let mut new = random_incarnation();
-            if bug(Bug::FoundsWithoutReservation) {
+            if mutant(Mutant::FoundsWithoutReservation) {
                 new = old;
             }
             reserved.insert(*process, new);
@@ -164,7 +164,7 @@ impl ReplicaDriver {
         if !is_reserved(&probe) {
             return None;
         }
-        if bug(Bug::FoundsWithoutRecheck) {
+        if mutant(Mutant::FoundsWithoutRecheck) {
             return Some(probe);
         }
         // The first list may be seconds old, and lack replicas that have founded a group since.

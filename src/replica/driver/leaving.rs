@@ -11,7 +11,7 @@ use crate::anchor::objects::{AnchorError, DataPosition, SavedState};
 use crate::api::founding::is_needed;
 use crate::api::level::Level;
 use crate::error::{Reason, Result};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::member::context::MemberContext;
 use crate::raft::directories::retire::Disposal;
 use crate::raft::run_blocking;
@@ -32,7 +32,7 @@ impl ReplicaDriver {
             let fault = self.shared.disk_fault.borrow().clone();
             return leaving::without_member(&self.observe(&Probe::default()), fault.as_ref());
         };
-        if bug(Bug::LeavesWithoutRemoval) {
+        if mutant(Mutant::LeavesWithoutRemoval) {
             return Ok(());
         }
         if self.options.durable_folder {
@@ -67,7 +67,7 @@ impl ReplicaDriver {
             if let Some(error) = member.failure() {
                 return error.is_removal();
             }
-            if bug(Bug::ShutdownGivesUpEarly) {
+            if mutant(Mutant::ShutdownGivesUpEarly) {
                 // An election passes for the removal.
                 if self.presence().leader().is_none() {
                     return true;
@@ -162,7 +162,7 @@ async fn store_last_saved_state(
     saved_state: &SavedState,
     level: Level,
 ) -> Result<()> {
-    if bug(Bug::ClosesWithoutSaving) {
+    if mutant(Mutant::ClosesWithoutSaving) {
         return Ok(());
     }
     while let Err(error) = anchor.store_saved_state(saved_state, level, true).await {

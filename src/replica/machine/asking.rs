@@ -10,7 +10,7 @@ use super::observed::{
 };
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::Presence;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::addresses::locator::Asked;
 use crate::replica::peers::Listed;
 use crate::replica::probe::Probe;
@@ -89,7 +89,7 @@ impl ReplicaMachine {
             return search;
         }
         if own.leads() {
-            if bug(Bug::SplitBrainIsNotSought) {
+            if mutant(Mutant::SplitBrainIsNotSought) {
                 return ProbePlan::default();
             }
             // A leader searches now and then, to notice split brain.

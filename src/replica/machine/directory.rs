@@ -27,7 +27,7 @@ use super::steps::{Awaiting, Departure, ReplicaStep};
 use crate::anchor::rules::{AnchorRules, DataOrigin, MissingData};
 use crate::api::locate::{GroupOrigin, Instruction, Presence};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::raft::directories::retire::Disposal;
 use crate::replica::probe::Probe;
 
@@ -137,7 +137,7 @@ pub(super) fn without_copies(
 }
 
 pub(super) fn give_up(why: &'static str) -> Option<ReplicaStep> {
-    if bug(Bug::LostGroupIsKept) {
+    if mutant(Mutant::LostGroupIsKept) {
         return None;
     }
     Some(ReplicaStep::LeaveGroup(Departure::Lost(why)))

@@ -10,7 +10,7 @@ use crate::anchor::objects::PERIODS;
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::{GroupOrigin, Presence};
 use crate::error::Error;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::raft::directories::retire::Disposal;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -58,7 +58,7 @@ impl DiskFaults {
         let are_others_able = member.voters.iter().all(others_go_on);
         let limit = if are_others_able { seen.settled() } else { rules.period() * PERIODS };
         let mut has_stalled = seen.stalled_for >= Some(limit);
-        if bug(Bug::StalledMemberStays) {
+        if mutant(Mutant::StalledMemberStays) {
             has_stalled = false;
         }
         if has_stalled {

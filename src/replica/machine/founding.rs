@@ -55,7 +55,7 @@ use crate::anchor::rules::{
 use crate::api::founding::{EarlierRevisions, Tail, first_revision, is_needed};
 use crate::api::locate::{GroupOrigin, LastEntry, Presence};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::raft::identity::BootstrapRecord;
 use crate::replica::member_files::StoppedData;
 use crate::replica::probe::Probe;
@@ -275,7 +275,7 @@ fn is_only_voter_left(seen: &Observed<'_>, record: &AnchorRecord) -> bool {
     let was_silent =
         seen.silent_for >= seen.heartbeats(SILENT_HEARTBEATS) + (seen.now - seen.asked);
     let is_alone = (lacks_leader || was_silent) && seen.lacks_other_voter();
-    if bug(Bug::VoterClaimsOtherGroup) {
+    if mutant(Mutant::VoterClaimsOtherGroup) {
         return is_alone;
     }
     is_alone && is_named(record, seen.own.group)
@@ -397,20 +397,20 @@ impl Claim {
 
     /// The directory may have been put back to an older state, so its log is compared with the record.
     fn compared_record(&self) -> Option<&AnchorRecord> {
-        // The comparison is a second guard, which would hide these bugs from the simulation.
-        if bug(Bug::RevertedDirectoryCounts) {
+        // The comparison is a second guard, which would hide these mutants from the simulation.
+        if mutant(Mutant::RevertedDirectoryCounts) {
             return None;
         }
-        if bug(Bug::AnyVoterClaims) {
+        if mutant(Mutant::AnyVoterClaims) {
             return None;
         }
-        if bug(Bug::VoterClaimsOtherGroup) {
+        if mutant(Mutant::VoterClaimsOtherGroup) {
             return None;
         }
-        if bug(Bug::ClaimsWithOlderData) {
+        if mutant(Mutant::ClaimsWithOlderData) {
             return None;
         }
-        if bug(Bug::JointStepIsSkipped) {
+        if mutant(Mutant::JointStepIsSkipped) {
             return None;
         }
         Some(&self.old.record)

@@ -4,7 +4,7 @@ use crate::anchor::objects::{AnchorError, AnchorRecord};
 use crate::api::founding::is_needed;
 use crate::api::locate::{GroupOrigin, Presence, ReplicaOptions};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::replica::probe::{Answer, Probe};
 use crate::replica::roster::OwnState;
 use std::time::Duration;
@@ -96,7 +96,7 @@ impl Observed<'_> {
 
     /// Whether as many replicas have answered as it takes to found a group.
     pub(super) fn are_enough_listed(&self) -> bool {
-        if bug(Bug::FoundsWithTooFew) {
+        if mutant(Mutant::FoundsWithTooFew) {
             return true;
         }
         self.probe.answers.len() >= self.options.expect as usize

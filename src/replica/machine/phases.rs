@@ -7,7 +7,7 @@ use super::observed::Observed;
 use crate::anchor::objects::{DataPosition, RecordPhase};
 use crate::anchor::rules::{AnchorRules, SeenRecord};
 use crate::api::locate::GroupOrigin;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::replica::probe::{Probe, Survivor};
 use crate::replica::roster::REMEMBERED_HEARTBEATS;
 use crate::util::vec_map::VecMap;
@@ -137,7 +137,7 @@ impl LostGroup {
     ///   the list, and those never answer.
     pub(super) fn note_loss(&mut self, seen: &Observed<'_>) {
         let Observed { probe, now, .. } = *seen;
-        if bug(Bug::FailedLookupRestartsWait) {
+        if mutant(Mutant::FailedLookupRestartsWait) {
             self.loss_seen = None;
         }
         if !probe.lacks_list {
@@ -160,7 +160,7 @@ impl LostGroup {
 
     /// How long sessions of the lost group may still run. `known` includes this replica.
     pub(super) fn sessions_left(&self, now: Instant, known: &Probe) -> Duration {
-        if bug(Bug::SessionsAreNotAwaited) {
+        if mutant(Mutant::SessionsAreNotAwaited) {
             return Duration::ZERO;
         }
         let waited = self.lost_since.map_or(Duration::ZERO, |since| now - since);
@@ -171,7 +171,7 @@ impl LostGroup {
     /// stopped answering a short time ago. The survivor closes its port while it refounds, and
     /// another replica must not refound meanwhile.
     pub(super) fn note_survivor(&mut self, seen: &Observed<'_>, known: &Probe) -> bool {
-        if bug(Bug::SurvivorIsForgotten) {
+        if mutant(Mutant::SurvivorIsForgotten) {
             self.best_survivor = None;
         }
         let remembered = seen.heartbeats(SURVIVOR_HEARTBEATS);

@@ -15,7 +15,7 @@ use crate::anchor::objects::{
 };
 use crate::anchor::rules::AnchorRules;
 use crate::api::locate::Presence;
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::replica::probe::{Answer, Probe};
 
 impl ReplicaMachine {
@@ -159,7 +159,7 @@ fn while_unserved(
 
 /// Rule 15: whether the record leads neither to this replica, nor to one whose data is as new.
 fn is_data_hidden(seen: &Observed<'_>, record: &AnchorRecord, rules: &AnchorRules) -> bool {
-    if bug(Bug::MovedDataStaysHidden) {
+    if mutant(Mutant::MovedDataStaysHidden) {
         return false;
     }
     let Some(own) = DataPosition::of(&seen.own) else { return false };

@@ -11,7 +11,7 @@ use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::DataPosition;
 use crate::api::{Applied, Request, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::requests::forwarding::Attempt;
 use crate::raft::lessor::long_leases::long_ttl;
 use crate::types::{LeaseId, Revision};
@@ -92,13 +92,13 @@ impl AnchoredGateway<'_> {
             self.gateway.applied(confirmed.index, deadline).await?;
             let mut is_own =
                 (group.revision..=self.context.progress().revision.get()).contains(&revision.get());
-            if bug(Bug::SavedInEarlierGroup) {
+            if mutant(Mutant::SavedInEarlierGroup) {
                 is_own = true;
             }
             if !is_own {
                 return Err(Reason::GroupReplaced.into());
             }
-            if bug(Bug::SavedDoesNotWait) {
+            if mutant(Mutant::SavedDoesNotWait) {
                 return Ok(());
             }
             let saved = self.await_save(self.context.needed_position(), deadline, false);
@@ -133,7 +133,7 @@ impl AnchoredGateway<'_> {
                 return Ok(());
             }
             if covers(now.too_large) {
-                if bug(Bug::TooLargeIsOk) {
+                if mutant(Mutant::TooLargeIsOk) {
                     return Ok(());
                 }
                 return Err(NoSave::TooLarge);
@@ -192,7 +192,7 @@ impl AnchoredGateway<'_> {
         &self,
         leases: impl IntoIterator<Item = (LeaseId, &'a mut Duration)>,
     ) -> Result<(), Error> {
-        if bug(Bug::SessionOutlivesPermit) {
+        if mutant(Mutant::SessionOutlivesPermit) {
             return Ok(());
         }
         let left = self.anchor.permit_left(self.context.identity.group);

@@ -21,7 +21,7 @@ use crate::anchor::link::{
 };
 use crate::anchor::objects::{AnchorChange, AnchorError, DataPosition, SavedState};
 use crate::api::level::Level;
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::types::AnchorUsage;
@@ -286,7 +286,7 @@ impl<'a> Saver<'a> {
         self.next_whole_save = began + WHOLE_SAVES_APART.mul_f64(part_of_limit);
         let data = excerpt.bytes.ok_or(SaveFailure::TooLarge(position, excerpt.usage))?;
         let save = RecordedSave { position, after: None, number: 0, change: Vec::new() };
-        if bug(Bug::ChangesAreDroppedFirst) {
+        if mutant(Mutant::ChangesAreDroppedFirst) {
             self.record(&save, None).await?;
         }
         let saved_state = self.anchor.saved_state_at(position, data);
@@ -294,7 +294,7 @@ impl<'a> Saver<'a> {
         point(Point::SavedStateStored);
         self.written = Some(position);
         self.note_in_store(began);
-        if bug(Bug::WholeSaveNeedsNoRecord) {
+        if mutant(Mutant::WholeSaveNeedsNoRecord) {
             return Ok(position);
         }
         // A replica of a lower level would read the saved state without its changes.
@@ -391,7 +391,7 @@ impl<'a> Saver<'a> {
 
     /// Whether the store has this task's changes, and its saved state or a later one.
     async fn has_saved_state(&mut self) -> Result<bool, AnchorError> {
-        if bug(Bug::SavedStateIsNotChecked) {
+        if mutant(Mutant::SavedStateIsNotChecked) {
             return Ok(true);
         }
         let Some(written) = self.written else { return Ok(true) };

@@ -18,7 +18,7 @@ use crate::api::auth::PolicyChange;
 use crate::api::level::Level;
 use crate::api::{Applied, Command, EncodedProposal};
 use crate::error::{Error, ErrorKind, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::requests::forwarding::Attempt;
 use crate::member::requests::measurements::WriteProgress;
 use crate::mvcc::{LEASE_BYTES, TxnReach};
@@ -163,7 +163,7 @@ impl AnchoredGateway<'_> {
         }
         let size = self.anchor.bytes_max as u64;
         let limit = size - size / if need.may_use_reserve { MARGIN_PART } else { RESERVE_PART };
-        if bug(Bug::QuotaIsIgnored) {
+        if mutant(Mutant::QuotaIsIgnored) {
             return Ok(None);
         }
         match self.context.state.journal.reserve(need.growth as u64, limit) {
@@ -191,7 +191,7 @@ impl AnchoredGateway<'_> {
                 waiting.push(outcome);
             }
         }
-        if bug(Bug::WritesDoNotWait) {
+        if mutant(Mutant::WritesDoNotWait) {
             return;
         }
         if waiting.is_empty() {

@@ -17,7 +17,7 @@ use crate::anchor::rules::{
 };
 use crate::api::founding::{EarlierRevisions, LeaseDeadlines};
 use crate::error::{Error, Reason, Result};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::member::backup::running_member::{RestoreOptions, inspect, restore};
 use crate::node::{Node, map_size};
 use crate::raft::identity::{random_u128, wall_clock};
@@ -244,7 +244,7 @@ impl RecordBlock {
     /// Waits for the end of the old group's permit. New nonces keep replicas from claiming first.
     async fn outlast_permit(&mut self) -> Result<()> {
         self.reason = ClaimReason::Expired;
-        if bug(Bug::TakeoverDoesNotWait) {
+        if mutant(Mutant::TakeoverDoesNotWait) {
             return Ok(());
         }
         while Instant::now() < self.permit_ends {

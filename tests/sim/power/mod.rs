@@ -123,7 +123,7 @@ pub fn one(seed: u64, images: u64) -> Report {
             image.try_on(&disks, &setup, &root, (net, points), &mut report);
         }
     }
-    if report.violations.is_empty() || std::env::var_os("BUGS").is_some() {
+    if report.violations.is_empty() || std::env::var_os("MUTANTS").is_some() {
         let _ = std::fs::remove_dir_all(&root);
     } else {
         // The disks as they were before the members started from them.

@@ -6,8 +6,8 @@
 use crate::book::Book;
 use crate::dice::{Delay, Dice};
 use crate::net::{HostId, Net};
-use crate::points::{ENDED, PROCESS_NAME, STALLED, enabled_bugs};
-use quorate::sim::{Bug, FreeSpace, Hook, Point};
+use crate::points::{ENDED, PROCESS_NAME, STALLED, enabled_mutants};
+use quorate::sim::{FreeSpace, Hook, Mutant, Point};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -32,7 +32,7 @@ pub enum Effect {
 pub struct Traps {
     net: Net,
     book: Book,
-    bugs: Vec<Bug>,
+    mutants: Vec<Mutant>,
     state: Arc<Mutex<TrapState>>,
 }
 
@@ -51,7 +51,7 @@ pub struct TrapState {
 
 impl Traps {
     pub fn new(net: Net, book: Book) -> Self {
-        Self { net, book, bugs: enabled_bugs(), state: Arc::default() }
+        Self { net, book, mutants: enabled_mutants(), state: Arc::default() }
     }
 
     pub fn state(&self) -> MutexGuard<'_, TrapState> {
@@ -110,8 +110,8 @@ impl Hook for Traps {
         Some(PROCESS_NAME)
     }
 
-    fn bug(&self, bug: Bug) -> bool {
-        self.bugs.contains(&bug)
+    fn mutant(&self, mutant: Mutant) -> bool {
+        self.mutants.contains(&mutant)
     }
 }
 

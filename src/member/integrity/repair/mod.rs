@@ -53,7 +53,7 @@
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::logging::Awaited;
 use crate::mvcc::{Generations, LoadError, Store};
 use crate::raft::config::Timing;
@@ -264,7 +264,7 @@ impl StateRepair {
     /// Returns a repair if the state in `dir` is marked as untrusted.
     pub(crate) fn find(dir: &Path, map_bytes: usize) -> Result<Option<Self>, Fault> {
         let content = Generations::untrusted(dir)?;
-        if bug(Bug::UntrustedIsOpened) {
+        if mutant(Mutant::UntrustedIsOpened) {
             return Ok(None);
         }
         let Some(content) = content else { return Ok(None) };
@@ -405,7 +405,7 @@ impl StateRepair {
         }
         fit(log, at).await?;
         raise_vote(log, at).await?;
-        if bug(Bug::TrustedTooEarly) {
+        if mutant(Mutant::TrustedTooEarly) {
             self.generations.trust()?;
             point(Point::RepairLogFits);
             loaded.become_current(&self.generations)?;

@@ -7,7 +7,7 @@ use super::protecting::protect;
 use crate::api::auth::{Caller, PolicyChange};
 use crate::api::{Applied, Command, CommandKind, EncodedProposal};
 use crate::error::{Error, LoginRefusal, Reason};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::member::requests::gateway::Gateway;
 use crate::member::requests::measurements::RequestTimes;
 use crate::mvcc::PolicyState;
@@ -33,7 +33,7 @@ pub(crate) fn admit_writes(
     if is_admitted {
         record_writes(gateway, policy, proposals, forwarded);
     }
-    if bug(Bug::CallerLostInBatch) {
+    if mutant(Mutant::CallerLostInBatch) {
         let first = proposals.first().and_then(|it| it.caller);
         proposals.iter_mut().for_each(|proposal| proposal.caller = first);
     }

@@ -44,7 +44,7 @@ use super::draft::{Draft, DraftDirectory, Loaded};
 use super::flush_recorder::{DefragmentError, RecordedFlushes};
 use super::threads::{ApplyJob, DefragmentedTables, FlushJob, replying};
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{Flush, Generations, LoadError, SnapshotLoader, SnapshotReader, Store, View};
 use crate::raft::cadence::Cadence;
@@ -171,7 +171,7 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
     // coming from the current tables, so that the member does not repair tables that may be intact.
     let is_same = store.has_state_of(source);
     let mut is_same = is_same.map_err(|fault| ended(state, fault.elsewhere()))?;
-    if bug(Bug::DefragmentLosesFlush) {
+    if mutant(Mutant::DefragmentLosesFlush) {
         is_same = true;
     }
     if !is_same {
@@ -188,7 +188,7 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
 }
 
 fn sync_copy(copy: &Store) -> Result<(), DefragmentError> {
-    if bug(Bug::DefragmentNotSynced) {
+    if mutant(Mutant::DefragmentNotSynced) {
         return Ok(());
     }
     copy.force_sync().map_err(DefragmentError::Disk)
@@ -197,7 +197,7 @@ fn sync_copy(copy: &Store) -> Result<(), DefragmentError> {
 /// Replays a recorded flush on the copy. Fails if the copy lacks an earlier flush.
 fn write_next(flush: &Flush, copy: &Store) -> Result<(), DefragmentError> {
     let mut is_next = flush.is_next_for(copy).map_err(DefragmentError::Disk)?;
-    if bug(Bug::DefragmentLosesFlush) {
+    if mutant(Mutant::DefragmentLosesFlush) {
         is_next = true;
     }
     if !is_next {

@@ -24,7 +24,7 @@ use super::flush_recorder::DefragmentError;
 use super::{QUEUE_UNITS, State};
 use crate::api::Applied;
 use crate::error::{Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::lmdb::{DirectoryLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
@@ -163,7 +163,7 @@ impl State {
 
     fn sync_tables(&self) -> Result<View, Fault> {
         let store = self.store()?;
-        if bug(Bug::PurgePastDurableState) {
+        if mutant(Mutant::PurgePastDurableState) {
             return store.view();
         }
         store.force_sync()?;
@@ -432,7 +432,7 @@ impl Applier {
             return;
         }
         let flush = if is_well { self.core.freeze() } else { None };
-        if bug(Bug::MemtableDroppedEarly) {
+        if mutant(Mutant::MemtableDroppedEarly) {
             drop(self.core.flushed(RecentFlushes::default()));
             state.show(self.core.state_version());
         }

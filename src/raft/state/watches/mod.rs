@@ -29,7 +29,7 @@
 
 use crate::api::{Cursor, CursorId, CursorUpdate, Position, WatchRequest, WatchResponse};
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Bug, Point, bug, point};
+use crate::fault::{Mutant, Point, mutant, point};
 use crate::mvcc::{Events, View};
 use crate::tuning::tuning;
 use crate::types::{KeyRange, Revision, limits};
@@ -424,7 +424,7 @@ impl WatchStreams {
         // Lock the index before the stream, as the apply thread does. The opposite order could deadlock.
         let mut ranges = self.watches.ranges();
         let mut cursors = stream.cursors();
-        if bug(Bug::LateFollowIsAnswered) {
+        if mutant(Mutant::LateFollowIsAnswered) {
             cursors.last_call = 0;
             if follow.after + 1 == cursors.received {
                 (cursors.received, cursors.answered) = (follow.after, follow.after);

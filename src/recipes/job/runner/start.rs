@@ -8,7 +8,7 @@
 use super::{DueRun, JobRun, RunCause, Runner, START_WAIT_MAX, StartedRun};
 use crate::client::Codec;
 use crate::error::{Reason, Result};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::recipes::job::metrics::JobMetrics;
 use crate::recipes::job::missed::StoredMisses;
 use crate::recipes::job::run_warnings::slot_text;
@@ -39,7 +39,7 @@ impl Runner<'_> {
         DueRun { mirror, state, slot_ms, attempt, cause, mut missed }: DueRun,
     ) -> Result<Option<StartedRun>> {
         let (keys, process) = (&self.job.keys, self.process.clone());
-        if bug(Bug::MissedSlotsLeaveNoTrace) {
+        if mutant(Mutant::MissedSlotsLeaveNoTrace) {
             missed = None;
         }
         let record = StoredRun {
@@ -68,7 +68,7 @@ impl Runner<'_> {
             vec![Compare::absent(KeyRange::prefix(&keys.running))]
         };
         conditions.push(mirror.unchanged(&keys.state));
-        if bug(Bug::JobOnlyLocks) {
+        if mutant(Mutant::JobOnlyLocks) {
             conditions.pop();
         }
         // The start is saved below. A process that stops meanwhile can then give the slot back.
@@ -97,7 +97,7 @@ impl Runner<'_> {
         if cause == RunCause::Interruption {
             patience = Duration::MAX;
         }
-        if bug(Bug::StartOutlastsOutage) {
+        if mutant(Mutant::StartOutlastsOutage) {
             patience = Duration::MAX;
         }
         let may_begin = async {
@@ -175,7 +175,7 @@ impl Runner<'_> {
     /// Waits until the group's anchor has the start that has created `key`. Returns `false` if a
     /// recovery has lost the start.
     async fn save_start(&self, key: &SessionKey) -> Result<bool> {
-        if bug(Bug::JobStartIsNotSaved) {
+        if mutant(Mutant::JobStartIsNotSaved) {
             return Ok(true);
         }
         let client = self.session.client();

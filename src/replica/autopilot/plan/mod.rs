@@ -29,7 +29,7 @@
 //!   a new leader cannot tell it from a dead replica.
 
 use crate::api::locate::{Instruction, ReplicaFaults, ReplicaPresence};
-use crate::fault::{Bug, bug};
+use crate::fault::{Mutant, mutant};
 use crate::replica::roster::place::{HOST, Place, ZONE};
 use crate::replica::roster::{REPORT_HEARTBEATS, is_draining};
 use std::cmp::Reverse;
@@ -191,7 +191,7 @@ impl Situation {
     /// Whether the member has just crashed. Its crash no longer counts when it has kept running
     /// through later crashes of all other voters.
     fn has_crashed(&self, seat: &Seat) -> bool {
-        if bug(Bug::CrashingVotersStay) {
+        if mutant(Mutant::CrashingVotersStay) {
             return false;
         }
         let Some(own) = seat.faults().crashed_ago else { return false };
@@ -282,7 +282,7 @@ impl Situation {
     }
 
     fn hand_over_for_store(&self) -> Option<(Step, String)> {
-        if bug(Bug::LeaderWithoutStoreStays) {
+        if mutant(Mutant::LeaderWithoutStoreStays) {
             return None;
         }
         if !self.lacks_store {
@@ -352,7 +352,7 @@ impl Situation {
         let remaining = self.voters().filter(|seat| seat.id != id);
         let mut lacks_majority =
             remaining.clone().filter(|seat| is_silent(seat)).count() * 2 >= remaining.count();
-        if bug(Bug::SilentVotersOutnumber) {
+        if mutant(Mutant::SilentVotersOutnumber) {
             lacks_majority = false;
         }
         if lacks_majority {
@@ -453,7 +453,7 @@ impl Situation {
         let may_be_dead =
             |it: &Seat| it.silent_for > known_for && self.stays(it, ABSENT_HEARTBEATS);
         let waits = fit < voters || self.is_changing || self.voters().any(may_be_dead);
-        if bug(Bug::ReadyWithoutVote) {
+        if mutant(Mutant::ReadyWithoutVote) {
             return None;
         }
         waits.then_some(Instruction::Wait)
@@ -480,7 +480,7 @@ impl Situation {
             lacks_voters && !learner.is_leaving() && self.may_vote(learner)
         };
         let waits = self.is_changing || self.learners().any(|it| it.id == id && is_needed(it));
-        if bug(Bug::ReadyWithoutVote) {
+        if mutant(Mutant::ReadyWithoutVote) {
             return None;
         }
         waits.then_some(Instruction::Wait)

@@ -5,11 +5,11 @@
 //!
 //! A group can also tell its members to defragment their files early, which otherwise happens after a month of writes.
 //!
-//! `BUGS=ReadWithoutIndex` enables known bugs, as in the simulation, to test that the checks find them. Bugs that
+//! `MUTANTS=ReadWithoutIndex` enables mutants, as in the simulation, to test that the checks find them. Mutants that
 //! depend on timing or on a power loss are only found reliably by the simulation.
 
 use super::member::say;
-use quorate::sim::{Bug, DefragmentTuning, Hook, Point, Tuning, install_hook, install_tuning};
+use quorate::sim::{DefragmentTuning, Hook, Mutant, Point, Tuning, install_hook, install_tuning};
 use std::num::NonZeroU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -25,7 +25,7 @@ struct Armed {
 
 struct Points {
     armed: Mutex<Vec<Armed>>,
-    bugs: Vec<Bug>,
+    mutants: Vec<Mutant>,
 }
 
 /// Defragments a file as soon as a few pages are free. A test lasts only seconds, and would never reach the shipped
@@ -44,10 +44,10 @@ const EARLY: DefragmentTuning = DefragmentTuning {
 
 /// Arms the points of this process. To reach them, the member flushes at each check and has small
 /// caches and short times, unlike in production. So it gets a hook and that tuning only if it has
-/// points or bugs, or if `make stress ONLY=crash` has set `HOOK`.
+/// points or mutants, or if `make stress ONLY=crash` has set `HOOK`.
 pub(super) fn arm(words: &str, shrinks_early: bool) {
     let is_set = |name| std::env::var_os(name).is_some();
-    if words.is_empty() && !is_set("BUGS") && !is_set("HOOK") {
+    if words.is_empty() && !is_set("MUTANTS") && !is_set("HOOK") {
         return;
     }
     let armed = words.split(',').filter(|word| !word.is_empty()).map(|word| {
@@ -55,10 +55,10 @@ pub(super) fn arm(words: &str, shrinks_early: bool) {
         let point = Point::named(parts[0]).expect("a point of that name");
         Armed { point, passes: parts[1].parse().unwrap(), how: parts[2].to_owned() }
     });
-    let bugs = std::env::var("BUGS").unwrap_or_default();
-    let bugs = bugs.split(',').filter(|name| !name.is_empty());
-    let bugs = bugs.map(|name| Bug::named(name).expect("a bug of that name")).collect();
-    install_hook(Points { armed: Mutex::new(armed.collect()), bugs });
+    let mutants = std::env::var("MUTANTS").unwrap_or_default();
+    let mutants = mutants.split(',').filter(|name| !name.is_empty());
+    let mutants = mutants.map(|name| Mutant::named(name).expect("a mutant of that name")).collect();
+    install_hook(Points { armed: Mutex::new(armed.collect()), mutants });
     let mut tuning = Tuning::SHORT_RUNS;
     if shrinks_early {
         tuning.defragmentation = EARLY;
@@ -89,7 +89,7 @@ impl Hook for Points {
         std::thread::sleep(Duration::from_millis(how.parse().unwrap()));
     }
 
-    fn bug(&self, bug: Bug) -> bool {
-        self.bugs.contains(&bug)
+    fn mutant(&self, mutant: Mutant) -> bool {
+        self.mutants.contains(&mutant)
     }
 }

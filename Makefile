@@ -190,7 +190,7 @@ stress: export REQUIRE_TOOLS = 1
 stress.thorough.run = THOROUGH=1 PROPTEST_RNG_SEED=$(or $(SEED),$(shell date +%s)) cargo test --locked
 
 # KILLS and PAUSES are the numbers of kills and pauses under load. OUTSIDE is the length, in seconds, of a further run with remote
-# clients. The tests also interrupt a member at each `Point` of src/fault.rs.
+# clients. The tests also interrupt a member at each `Failpoint` of src/fault.rs.
 KILLS ?= 300
 PAUSES ?= 50
 OUTSIDE ?= 600

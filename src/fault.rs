@@ -1,11 +1,11 @@
-//! Fault injection: named points where a test can crash or pause a member, and mutants that a test can switch on.
+//! Fault injection: failpoints, where a test can crash or pause a member, and mutants that a test can switch on.
 //!
-//! With the feature `sim`, the functions `point` and `mutant` call a *hook*: callbacks that the test has installed
+//! With the feature `sim`, the functions `failpoint` and `mutant` call a *hook*: callbacks that the test has installed
 //! (`src/tooling/sim.rs`). Without the feature both functions are empty, and the compiler removes them.
 //! The feature alone changes no behaviour, so all tests share one build that has it.
 //!
-//! - When the code reaches a [`Point`], the hook counts the visit, and can crash or suspend the member there. The code
-//!   must work the same with and without its points. At a point the code must hold no lock that another thread needs.
+//! - When the code reaches a [`Failpoint`], the hook counts the visit, and can crash or suspend the member there. The code
+//!   must work the same with and without its failpoints. At a failpoint the code must hold no lock that another thread needs.
 //! - A [`Mutant`] is a defect that this library or a similar system has had. This is mutation testing: a test switches the mutant
 //!   on to prove that the checks of the simulation find it. If they do not, the simulation needs a further check.
 
@@ -34,7 +34,7 @@ macro_rules! named {
 
 named! {
     /// A place in the code at which a test can crash or suspend a member.
-    Point {
+    Failpoint {
         // The log, and its writer thread.
         LogAppend, LogAppended, LogVote, LogVoteSaved, LogTruncate, LogTruncated, LogPurge, LogPurged,
         LogCommitted, LogRead, LogBatch, LogWritesVote, LogWritesEntries, LogWritesTruncation,
@@ -147,18 +147,18 @@ named! {
     }
 }
 
-/// Tells the running test that the code has reached `point`. The test may crash or suspend the member here.
+/// Tells the running test that the code has reached `failpoint`. The test may crash or suspend the member here.
 #[cfg(feature = "sim")]
-pub(crate) fn point(point: Point) {
+pub(crate) fn failpoint(failpoint: Failpoint) {
     if let Some(hook) = crate::sim::hook() {
-        hook.point(point);
+        hook.failpoint(failpoint);
     }
 }
 
 /// Does nothing without the feature `sim`.
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
-pub(crate) fn point(_: Point) {}
+pub(crate) fn failpoint(_: Failpoint) {}
 
 /// The name that a test has given this process, in place of its host and its id.
 #[cfg(feature = "sim")]

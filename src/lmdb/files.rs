@@ -10,7 +10,7 @@
 use super::errors::{cannot, disk_fault};
 use super::modes::{create_file, private_directory};
 use crate::error::Fault;
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use std::fs::{self, File};
@@ -93,7 +93,7 @@ impl OpenDirectory {
     /// Returns when the entries of the directory are on the disk.
     pub(crate) fn sync(&self) -> Result<(), Fault> {
         let synced = sync_file(&self.file);
-        point(Point::DirectorySynced);
+        failpoint(Failpoint::DirectorySynced);
         synced.map_err(cannot("sync the directory", &self.path))
     }
 }
@@ -127,9 +127,9 @@ impl FileDraft {
         let write = || -> io::Result<()> {
             let mut file = create_file(&draft_of(path))?;
             io::Write::write_all(&mut file, content)?;
-            point(Point::FileDrafted);
+            failpoint(Failpoint::FileDrafted);
             sync_file(&file)?;
-            point(Point::FileSynced);
+            failpoint(Failpoint::FileSynced);
             Ok(())
         };
         write().map_err(cannot("write", path))?;
@@ -140,7 +140,7 @@ impl FileDraft {
     /// the new content after a loss of power.
     pub(crate) fn publish(self) -> Result<(), Fault> {
         fs::rename(draft_of(&self.path), &self.path).map_err(cannot("write", &self.path))?;
-        point(Point::FileRenamed);
+        failpoint(Failpoint::FileRenamed);
         self.dir.map_or(Ok(()), |dir| dir.sync())
     }
 }

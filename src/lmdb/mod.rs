@@ -49,7 +49,7 @@ pub(crate) use worker::{Inbox, Worker};
 
 use self::errors::DATA;
 use crate::error::Fault;
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::tuning::tuning;
 use heed::{EnvFlags, EnvOpenOptions, WithoutTls};
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -216,9 +216,9 @@ fn make_empty(dir: &Path, options: Options) -> Result<(), Fault> {
     if !close(env, tuning().lmdb_close_timeout) {
         return Err(Fault::already_open(&draft));
     }
-    point(Point::EnvDrafted);
+    failpoint(Failpoint::EnvDrafted);
     fs::rename(draft.join(DATA), dir.join(DATA)).map_err(fault)?;
-    point(Point::EnvRenamed);
+    failpoint(Failpoint::EnvRenamed);
     remove_if_there(&draft).map_err(fault)?;
     sync_directory(dir)
 }

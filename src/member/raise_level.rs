@@ -11,7 +11,7 @@
 use super::local_member::LocalMember;
 use crate::api::Command;
 use crate::api::level::Level;
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use futures::future::{BoxFuture, select};
 use std::pin::pin;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ async fn try_to_raise(local: &LocalMember) {
     // Do not await between here and the proposal, or the levels that the members have reported
     // could be outdated.
     let Some(level) = next_level(local) else { return };
-    point(Point::LevelRaised);
+    failpoint(Failpoint::LevelRaised);
     tracing::debug!(node = local.identity.node, %level, "the group raises its format level");
     local.propose(Command::RaiseLevel { level }).await;
 }

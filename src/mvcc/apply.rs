@@ -44,7 +44,7 @@ use crate::api::auth::{Caller, PolicyChange};
 use crate::api::level::Level;
 use crate::api::{Applied, Command, CommandKind, EncodedProposal, Position, check_txn};
 use crate::error::{Fault, PolicyRefusal, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::ReadTxn;
 use crate::types::{DeleteOp, KeyRange, LeaseId, OpResult, PutOp, Revision, TxnOp, TxnOutcome};
 use crate::util::erased::Gather;
@@ -288,7 +288,7 @@ pub(super) struct Writer<'core> {
 
 impl<'core> Writer<'core> {
     fn entry(&mut self, entry: &CommittedEntry) -> Result<Option<Outcome>, Fault> {
-        point(Point::MvccEntry);
+        failpoint(Failpoint::MvccEntry);
         let position = entry.position;
         check_order(self.head.applied, position)?;
         self.head.applied = Some(position);
@@ -330,7 +330,7 @@ impl<'core> Writer<'core> {
     }
 
     fn membership(&mut self, new: MembershipRow) {
-        point(Point::MvccMembership);
+        failpoint(Failpoint::MvccMembership);
         let head = &mut *self.head;
         if let Some(old) = self.membership {
             head.rows_hash = head.rows_hash.wrapping_sub(old.hash());
@@ -578,7 +578,7 @@ impl<'core> Writer<'core> {
         let lease = |image: &Option<Image>| image.as_ref().and_then(|image| image.lease);
         self.attach(&key, lease(&change.prev), lease(&change.new));
         self.active.put_change(key, change);
-        point(Point::MvccChange);
+        failpoint(Failpoint::MvccChange);
         self.changes += 1;
     }
 

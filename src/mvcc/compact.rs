@@ -36,7 +36,7 @@ use super::store::Store;
 use super::tables::{self, Tables};
 use crate::api::{Applied, Position};
 use crate::error::{Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb;
 use crate::types::Revision;
 use heed::{RoTxn, RwTxn};
@@ -75,7 +75,7 @@ impl Writer<'_> {
     }
 
     fn forget(&mut self, before: Revision) {
-        point(Point::CompactApplied);
+        failpoint(Failpoint::CompactApplied);
         self.head.compact_revision = before;
         self.compacted = Some(before);
     }
@@ -90,7 +90,7 @@ pub(super) fn step(env: &lmdb::Env, tables: Tables, rows_max: usize) -> Result<b
         delete(&mut txn, tables, *at, change)?;
     }
     if !dead.is_empty() {
-        point(Point::CompactStepWritten);
+        failpoint(Failpoint::CompactStepWritten);
         txn.commit().map_err(lmdb::failed(env))?;
     }
     Ok(dead.len() < rows_max)

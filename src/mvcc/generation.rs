@@ -26,7 +26,7 @@
 //! - `UNTRUSTED` is removed only after `CURRENT` names another state.
 
 use crate::error::{Fault, Reason};
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::lmdb;
 use crate::util::poison::IgnorePoison;
 use crate::util::vec_map::VecMap;
@@ -186,7 +186,7 @@ impl Generations {
     /// no free file descriptor, `CURRENT` is unchanged and the call can be repeated.
     pub(crate) fn publish(&self, draft: &Path) -> Result<(), Fault> {
         self.prepare(draft)?.publish()?;
-        point(Point::SnapshotPublished);
+        failpoint(Failpoint::SnapshotPublished);
         Ok(())
     }
 

@@ -26,7 +26,7 @@ use super::tables;
 use crate::api::level::Level;
 use crate::api::{Applied, LeaseTick};
 use crate::error::{Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::tuning::tuning;
 use crate::types::{LeaseId, limits};
 use crate::util::erased::Gather;
@@ -40,7 +40,7 @@ impl Writer<'_> {
         ttl: Duration,
         owner: u64,
     ) -> Result<Applied, OpError> {
-        point(Point::MvccLease);
+        failpoint(Failpoint::MvccLease);
         if ttl > limits::TTL_MAX {
             return Err(Reason::TtlTooLarge.into());
         }
@@ -94,7 +94,7 @@ impl Writer<'_> {
         term: u64,
         leases: &[LeaseId],
     ) -> Result<Applied, OpError> {
-        point(Point::MvccExpire);
+        failpoint(Failpoint::MvccExpire);
         let mut is_of_other_term = term != deciding_term;
         if mutant(Mutant::ExpireOutlivesTerm) {
             is_of_other_term = false;

@@ -26,7 +26,7 @@ use super::records::{Format, KeyChange, LargeValue, MembershipRow, Table, Tombst
 use super::tables::{self, Tables};
 use crate::api::Position;
 use crate::error::{Fault, Reason};
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::lmdb::{self, OwnedReadTxn};
 use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
@@ -348,7 +348,7 @@ impl Flush {
     pub(crate) fn write_to(&self, store: &Store) -> Result<(), Fault> {
         let Self { head, membership, memtable, clients, .. } = self;
         let mut txn = store.env.write_txn()?;
-        point(Point::FlushBegun);
+        failpoint(Failpoint::FlushBegun);
         let tables = store.tables;
         write_history(&mut txn, tables, memtable)?;
         write_latest(&mut txn, tables, memtable)?;
@@ -362,9 +362,9 @@ impl Flush {
             tables.put_meta(&mut txn, &Format::of(head.level))?;
         }
         tables.put_meta(&mut txn, head)?;
-        point(Point::FlushWritten);
+        failpoint(Failpoint::FlushWritten);
         txn.commit().map_err(lmdb::failed(&store.env))?;
-        point(Point::FlushCommitted);
+        failpoint(Failpoint::FlushCommitted);
         Ok(())
     }
 }

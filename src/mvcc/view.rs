@@ -28,7 +28,7 @@ use super::tokens::TokenRow;
 use crate::api::level::Level;
 use crate::api::{Cursor, check_txn};
 use crate::error::{Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::OwnedReadTxn;
 use crate::types::{GetOp, KeyValue, LeaseId, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use bytes::Bytes;
@@ -62,14 +62,14 @@ impl View {
             let permit = store.permit()?;
             if mutant(Mutant::ViewAfterTransaction) {
                 let txn = store.env.clone().static_read_txn()?;
-                point(Point::ViewBegins);
+                failpoint(Failpoint::ViewBegins);
                 let version = newest()?;
                 if Self::is_ahead(&store, &txn, &version)? {
                     continue;
                 }
                 return Ok(Self { version, txn, _permit: permit });
             }
-            point(Point::ViewBegins);
+            failpoint(Failpoint::ViewBegins);
             let txn = store.env.clone().static_read_txn()?;
             if !Self::is_ahead(&store, &txn, &version)? {
                 return Ok(Self { version, txn, _permit: permit });

@@ -10,7 +10,7 @@ use crate::client::SharedWrites;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::{CallTarget, Service};
 use crate::error::{Error, Fault, Reason, Result};
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::lmdb::{self, DirectoryLock};
 use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::member;
@@ -122,7 +122,7 @@ impl NodeOptions {
             // creates a missing directory, and a refused start must change nothing.
             dirs.check()?;
             let lock = Arc::new(lock_directory(self.dir()).await?);
-            point(Point::StartLocked);
+            failpoint(Failpoint::StartLocked);
             member::backup::running_member::check_restored(self.dir())?;
             // Make the path absolute, because the application may change its working directory
             // while the node runs.
@@ -131,7 +131,7 @@ impl NodeOptions {
             awaited.set(self.own_files());
             let map_bytes = self.map_bytes();
             let log = self.open_log(&dirs, &lock, map_bytes).await?;
-            point(Point::StartLogOpen);
+            failpoint(Failpoint::StartLogOpen);
             if let Start::Replica(replica) = &start {
                 store_entrance(replica, &log).await?;
             }
@@ -238,7 +238,7 @@ impl NodeOptions {
             if let Some((restored, first)) = restored.zip(records.first_state()) {
                 restored.begin_with(first)?;
             }
-            point(Point::StartFounded);
+            failpoint(Failpoint::StartFounded);
             if let Some(repair) = repair {
                 let (timing, security) = (self.timing(), self.security());
                 let requester = RepairClient {
@@ -283,7 +283,7 @@ impl NodeOptions {
             };
             let member = RaftMember::start(parts).await?;
             handler.begin_serving(Arc::clone(&member.context));
-            point(Point::StartServes);
+            failpoint(Failpoint::StartServes);
             if bootstrap.initializes() {
                 member.initialize(bootstrap.members()).await?;
             }
@@ -388,7 +388,7 @@ impl NodeOptions {
             return Err(Fault::corrupt(lost));
         }
         self.level().check(state.version()?.level().max(log.level()))?;
-        point(Point::StartStateOpen);
+        failpoint(Failpoint::StartStateOpen);
         Ok(state)
     }
 
@@ -499,7 +499,7 @@ fn store_entrance<'a>(
             records.set_incarnation(log, replica.deployment.presence().incarnation).await?;
             if let Entrance::Found(record) = &replica.entrance {
                 records.found(log, record.clone()).await?;
-                point(Point::FoundingStored);
+                failpoint(Failpoint::FoundingStored);
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ use crate::api::founding::{EarlierRevisions, LeaseDeadlines, Tail, first_revisio
 use crate::api::level::Level;
 use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::{self, DirectoryLock};
 use crate::member::backup::running_member::{RestoreOptions, inspect, restore};
 use crate::member::backup::stopped_member::{StoppedMember, last_entry, send_backup, voters};
@@ -98,7 +98,7 @@ impl ReplicaFiles {
     pub(crate) fn renumber(&self, first: u64) -> Result<Base, Fault> {
         let _lock = DirectoryLock::take(&self.data)?;
         let hash = RestoredState::in_directory(&self.data, self.map_bytes)?.begin_at(first)?;
-        point(Point::RestoreRenumbered);
+        failpoint(Failpoint::RestoreRenumbered);
         Ok(Base { revision: first, hash })
     }
 
@@ -142,7 +142,7 @@ impl ReplicaFiles {
             RestoreOptions { gap: Some(gap(last, first)?), disables_auth: false, deadlines };
         // This syncs the directory, and with it the name of the backup, before it moves a file.
         let kept = self.set_aside()?;
-        point(Point::RefoundingRetired);
+        failpoint(Failpoint::RefoundingRetired);
         let restored = restore(&path, data, options, *map_bytes, &|| true)?;
         remove(&path)?;
         Ok((Base { revision: first, hash: restored.state_hash }, kept))

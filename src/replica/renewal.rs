@@ -19,7 +19,7 @@ use crate::anchor::link::{AnchorFailure, AnchorLink};
 use crate::anchor::objects::{AnchorError, AnchorRecord};
 use crate::anchor::rules::MissingData;
 use crate::api::locate::Locate;
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::logging::LoggedCondition;
 use crate::member::addresses::locator::Locator;
 use crate::member::context::MemberContext;
@@ -197,7 +197,7 @@ impl<'a> RecordTask<'a> {
         if is_resuming && is_current().await != Ok(true) {
             return Ok(false);
         }
-        point(Point::PermitConfirmed);
+        failpoint(Failpoint::PermitConfirmed);
         swap.record.revision = swap.record.revision.max(leader.progress().revision.get());
         swap.record.members = addresses(leader);
         if !anchor.swap_record(&swap).await? {

@@ -12,7 +12,7 @@ use crate::api::{Command, Proposal, RequestOrigin};
 use crate::app::{App, AppBuilder};
 use crate::client::Client;
 use crate::error::Result;
-pub use crate::fault::{Mutant, Point};
+pub use crate::fault::{Failpoint, Mutant};
 pub use crate::member::peek::{PolicyCopy, VersionPeek, WeakVersion};
 use crate::replica::Replica;
 pub use crate::tuning::{DefragmentTuning, ScanTuning, Tuning};
@@ -22,11 +22,11 @@ pub use crate::util::world::network::{Io, Port, World};
 pub use crate::util::world::workers::{give_way, stall};
 use std::sync::{Arc, OnceLock};
 
-/// The callbacks with which a test injects faults. The test can act at [points](Point), which are named places in the
+/// The callbacks with which a test injects faults. The test can act at [failpoints](Failpoint), which are named places in the
 /// code, and can enable [mutants](Mutant), which are deliberate defects.
 pub trait Hook: Send + Sync + 'static {
-    /// Called when the member that is running now reaches `point`.
-    fn point(&self, point: Point);
+    /// Called when the member that is running now reaches `failpoint`.
+    fn failpoint(&self, failpoint: Failpoint);
     /// Whether to enable a mutant, to show that the checks of the test find it.
     fn mutant(&self, mutant: Mutant) -> bool;
     /// What the disk of a directory reports as its free space.

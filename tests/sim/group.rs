@@ -14,9 +14,9 @@
 
 use crate::book::Book;
 use crate::disk::{self, Trouble};
+use crate::failpoints::{Failpoints, Happens};
 use crate::history::Moment;
 use crate::net::{CLIENT_HOSTS, HostId, Net, SIMULATION, Weather};
-use crate::points::{Happens, Points};
 use crate::system;
 use crate::work::{self, Entrance, Worker};
 use futures::FutureExt;
@@ -164,7 +164,7 @@ pub struct Group {
     pub book: Book,
     pub members: Vec<Member>,
     clients: Host,
-    pub points: Points,
+    pub failpoints: Failpoints,
     pub steps: u64,
 }
 
@@ -273,8 +273,8 @@ pub fn dir(root: &Path, index: usize) -> PathBuf {
 }
 
 impl Group {
-    /// Creates a group with no running members. The network and the points are shared by the process.
-    pub fn new(setup: Setup, root: &Path, book: Book, net: Net, points: Points) -> Self {
+    /// Creates a group with no running members. The network and the failpoints are shared by the process.
+    pub fn new(setup: Setup, root: &Path, book: Book, net: Net, failpoints: Failpoints) -> Self {
         let member = |index: usize| Member {
             index,
             dir: dir(root, index),
@@ -297,7 +297,7 @@ impl Group {
         if setup.is_tight {
             book.use_large_values();
         }
-        Self { setup, now, net, book, members, clients, points, steps: 0 }
+        Self { setup, now, net, book, members, clients, failpoints, steps: 0 }
     }
 
     /// Starts a member from the contents of its disk.
@@ -502,7 +502,7 @@ impl Group {
     /// Sets whether a member reports a wrong state hash.
     pub fn differ(&mut self, index: usize, differs: bool) {
         self.members[index].differs = differs;
-        self.points.differ(index, differs);
+        self.failpoints.differ(index, differs);
     }
 
     /// Marks the state of a member as untrusted, after the member has detected a divergence and ended, and overwrites
@@ -582,7 +582,7 @@ impl Group {
                 member.is_wiped = false;
                 self.book.say(|| format!("m{index} is in its own place again"));
             }
-            match self.points.happened(index) {
+            match self.failpoints.happened(index) {
                 Some(Happens::PowerLoss) => self.lose_power(index),
                 Some(Happens::Kill) => self.kill(index),
                 Some(Happens::Stall) => self.pause(index, true),

@@ -30,13 +30,13 @@ mod check;
 mod dice;
 mod disk;
 mod failing;
+mod failpoints;
 mod group;
 mod history;
 mod log_printer;
 mod many;
 mod nemesis;
 mod net;
-mod points;
 mod power;
 mod recipes;
 mod replicas;
@@ -103,7 +103,7 @@ fn take_disk() -> MutexGuard<'static, ()> {
 struct NoFaults;
 
 impl quorate::sim::Hook for NoFaults {
-    fn point(&self, _: quorate::sim::Point) {}
+    fn failpoint(&self, _: quorate::sim::Failpoint) {}
 
     fn mutant(&self, _: quorate::sim::Mutant) -> bool {
         false

@@ -1,12 +1,12 @@
 //! Runs many seeds, as many at a time as there are processors. Each seed has a process of its own, because tokio counts
 //! its runtimes in a static that its random numbers depend on.
 
-use crate::points;
+use crate::failpoints;
 use crate::power;
 use crate::run::{self, Report};
 use crate::system;
 use crate::tuning;
-use quorate::sim::{Mutant, Point, Tuning};
+use quorate::sim::{Failpoint, Mutant, Tuning};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -155,7 +155,7 @@ pub fn many(from: u64, seeds: u64) {
     });
     let sum = sum.into_inner().unwrap();
     sum.print(&format!("{seeds} seeds"), started.elapsed());
-    sum.print_points();
+    sum.print_failpoints();
     assert!(sum.failed.is_empty(), "{} of {seeds} seeds failed", sum.failed.len());
 }
 
@@ -276,7 +276,7 @@ fn mix_for(mutant: Mutant) -> Option<&'static str> {
         Mutant::LateFollowIsAnswered => Some("Twice"),
         Mutant::DefragmentNotSynced => Some("PowerLoss,PowerLossOfAll"),
         Mutant::ReportsAnotherHash => Some("Kill"),
-        Mutant::UntrustedIsOpened | Mutant::TrustedTooEarly => Some("Distrust,PowerLoss,Point"),
+        Mutant::UntrustedIsOpened | Mutant::TrustedTooEarly => Some("Distrust,PowerLoss,Failpoint"),
         _ => None,
     }
 }
@@ -355,12 +355,18 @@ impl Sum {
         }
     }
 
-    /// Prints the points at which members were stopped or paused.
-    fn print_points(&self) {
-        for how in [points::ENDED, points::STALLED] {
-            let fired = |point: &&Point| self.counts.contains_key(&format!("{how}: {point:?}"));
-            let (fired, never): (Vec<&Point>, Vec<&Point>) = Point::ALL.iter().partition(fired);
-            println!("{} of {} points: {how}; never: {never:?}", fired.len(), Point::ALL.len());
+    /// Prints the failpoints at which members were stopped or paused.
+    fn print_failpoints(&self) {
+        for how in [failpoints::ENDED, failpoints::STALLED] {
+            let fired =
+                |failpoint: &&Failpoint| self.counts.contains_key(&format!("{how}: {failpoint:?}"));
+            let (fired, never): (Vec<&Failpoint>, Vec<&Failpoint>) =
+                Failpoint::ALL.iter().partition(fired);
+            println!(
+                "{} of {} failpoints: {how}; never: {never:?}",
+                fired.len(),
+                Failpoint::ALL.len()
+            );
         }
     }
 }

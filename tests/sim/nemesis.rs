@@ -7,11 +7,11 @@
 
 use crate::dice::Dice;
 use crate::disk::Trouble;
+use crate::failpoints::Happens;
 use crate::group::{CLIENTS, Group, Member, NEWEST, OLDEST};
 use crate::net::{HostId, Weather};
-use crate::points::Happens;
 use quorate::Reason;
-use quorate::sim::Point;
+use quorate::sim::Failpoint;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -44,8 +44,8 @@ enum Fault {
     Usurp,
     /// The leader is cut off and appends entries that have to be removed later. Its disk may be slow when that happens.
     Depose,
-    /// A member is stopped or paused at a point of the code.
-    Point,
+    /// A member is stopped or paused at a failpoint.
+    Failpoint,
     /// The leader is cut off and its machine is suspended, which stops its clock.
     Suspend,
     /// A member is started again with another version.
@@ -78,7 +78,7 @@ const ALL: [Fault; 27] = [
     Fault::Differ,
     Fault::Usurp,
     Fault::Depose,
-    Fault::Point,
+    Fault::Failpoint,
     Fault::Partition,
     Fault::OneWay,
     Fault::Bridge,
@@ -125,7 +125,7 @@ const TAKEOVER: [Fault; 17] = [
 pub struct Nemesis {
     dice: Dice,
     mix: Vec<Fault>,
-    points: Vec<Point>,
+    failpoints: Vec<Failpoint>,
     /// The longest time between two faults.
     quiet: Duration,
     next: Duration,
@@ -165,10 +165,10 @@ impl Nemesis {
         dice.shuffle(&mut mix);
         let is_very_short = group.setup.is_very_short();
         mix.truncate(dice.within(if is_takeover || is_very_short { 2 } else { 0 }, 8) as usize);
-        let mut points = Point::ALL.to_vec();
+        let mut failpoints = Failpoint::ALL.to_vec();
         // Only replicas reach these.
-        points.retain(|point| !crate::replicas::POINTS.contains(point));
-        // The variables `MIX` and `POINTS` limit the faults of a run that searches for a mutant.
+        failpoints.retain(|failpoint| !crate::replicas::FAILPOINTS.contains(failpoint));
+        // The variables `MIX` and `FAILPOINTS` limit the faults of a run that searches for a mutant.
         let named =
             |list: &str, it: &dyn Debug| list.split(',').any(|name| name == format!("{it:?}"));
         if let Ok(only) = std::env::var("MIX") {
@@ -176,8 +176,8 @@ impl Nemesis {
                 ALL.into_iter().chain([Fault::Suspend, Fault::LateRenewal, Fault::RefuseLeader]);
             mix = all.filter(|fault| named(&only, fault)).collect();
         }
-        if let Ok(only) = std::env::var("POINTS") {
-            points.retain(|point| named(&only, point));
+        if let Ok(only) = std::env::var("FAILPOINTS") {
+            failpoints.retain(|failpoint| named(&only, failpoint));
         }
         let (first, quiet_max) = match group.setup.is_short {
             true if is_very_short => (30, 20),
@@ -190,7 +190,7 @@ impl Nemesis {
         Self {
             dice,
             mix,
-            points,
+            failpoints,
             quiet,
             next,
             ends: Vec::new(),
@@ -206,11 +206,11 @@ impl Nemesis {
     pub fn none(group: &Group) -> Self {
         let calm = group.setup.weather;
         let dice = Dice::new(0);
-        let (mix, points, ends, counts) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (mix, failpoints, ends, counts) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         Self {
             dice,
             mix,
-            points,
+            failpoints,
             quiet: Duration::ZERO,
             next: Duration::MAX,
             ends,
@@ -233,7 +233,7 @@ impl Nemesis {
             let fault = *self.dice.pick(&self.mix);
             self.begin(group, fault);
             if !group.setup.is_takeover && self.dice.percent(50) {
-                self.begin(group, Fault::Point);
+                self.begin(group, Fault::Failpoint);
             }
             let quiet = self.quiet.as_millis() as u64;
             self.next = now + Duration::from_millis(self.dice.roll(quiet + 1));
@@ -242,7 +242,7 @@ impl Nemesis {
         self.replace_failed(group);
     }
 
-    /// Restarts members that were stopped at a point, and resumes members that are paused.
+    /// Restarts members that were stopped at a failpoint, and resumes members that are paused.
     fn raise_fallen(&mut self, group: &mut Group) {
         for index in 0..group.members.len() {
             let (ends, now) = (&mut self.ends, group.now);
@@ -265,7 +265,7 @@ impl Nemesis {
     pub fn heal(&mut self, group: &mut Group) {
         self.mix.clear();
         self.ends.clear();
-        group.points.disarm();
+        group.failpoints.disarm();
         group.pause_clients(false);
         group.net.mend();
         group.net.accept_all();
@@ -356,7 +356,7 @@ impl Nemesis {
                 group.move_leader(asked, victim);
                 if self.dice.percent(30) {
                     let happens = *self.dice.pick(&[Happens::Kill, Happens::Stall]);
-                    group.points.arm(Point::HandOverArrives, happens, self.dice.roll(2));
+                    group.failpoints.arm(Failpoint::HandOverArrives, happens, self.dice.roll(2));
                 }
             }
             Fault::Kill => {
@@ -455,11 +455,11 @@ impl Nemesis {
                 self.ends.push((wakes, End::Resume(leader)));
                 self.ends.push((wakes + heartbeat * 10, End::Links));
             }
-            Fault::Point => {
-                let point = *self.dice.pick(&self.points);
+            Fault::Failpoint => {
+                let failpoint = *self.dice.pick(&self.failpoints);
                 let happens = [Happens::PowerLoss, Happens::Kill, Happens::Stall];
                 let (happens, skip) = (*self.dice.pick(&happens), self.dice.roll(5));
-                group.points.arm(point, happens, skip);
+                group.failpoints.arm(failpoint, happens, skip);
             }
             Fault::SlowDisk => {
                 self.slow_down(group, victim);

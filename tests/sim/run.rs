@@ -5,11 +5,11 @@ use crate::check::agreement::Truth;
 use crate::check::consensus::Consensus;
 use crate::dice::Dice;
 use crate::disk;
+use crate::failpoints::Failpoints;
 use crate::group::{Group, History, Member, OLDEST};
 use crate::log_printer::LogPrinter;
 use crate::nemesis::Nemesis;
 use crate::net::Net;
-use crate::points::Points;
 use crate::scenario::setup;
 use crate::system;
 use crate::tuning;
@@ -76,10 +76,11 @@ pub fn run(seed: u64) -> Report {
     disk::take_over(root.path(), dice.fork("disk"));
     let setup = setup(seed);
     let net = Net::new(dice.fork("net"), setup.weather);
-    let points = Points::new(dice.fork("points"), net.clone(), book.clone(), root.path(), &setup);
+    let failpoints =
+        Failpoints::new(dice.fork("points"), net.clone(), book.clone(), root.path(), &setup);
     quorate::sim::install(net.clone());
-    quorate::sim::install_hook(points.clone());
-    let group = Group::new(setup, root.path(), book, net, points);
+    quorate::sim::install_hook(failpoints.clone());
+    let group = Group::new(setup, root.path(), book, net, failpoints);
     group.book.say(|| format!("{:?}", group.setup));
     let nemesis = Nemesis::new(&group);
     let truth = Truth::new(group.members.len());
@@ -368,7 +369,7 @@ impl Run {
         ];
         let counts = counts.into_iter().map(|(name, count)| (name.to_owned(), count));
         let faults = self.nemesis.counts.iter();
-        let counts = counts.chain(self.group.points.counts());
+        let counts = counts.chain(self.group.failpoints.counts());
         counts.chain(faults.map(|(name, count)| (format!("fault: {name}"), *count))).collect()
     }
 

@@ -20,7 +20,7 @@
 
 use crate::api::level::Levels;
 use crate::error::Reason;
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::member::local_member::LocalMember;
 use crate::raft::Vote;
 use crate::raft::calls::{self, Trigger};
@@ -66,7 +66,7 @@ pub(crate) fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) -> BoxFu
             local.leader.note_unreachable(lost.vote.leader_id.term);
             let _ = timeout(local.timing.patience(), calls::disable_lease(&local.raft, lost.vote))
                 .await;
-            point(Point::LeaderEnded);
+            failpoint(Failpoint::LeaderEnded);
             if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
                 tracing::info!(
                     node,

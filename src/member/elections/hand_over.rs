@@ -11,7 +11,7 @@
 
 use crate::api::Response;
 use crate::error::{Error, Reason};
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::member::admission::Admission;
 use crate::member::local_member::LocalMember;
 use crate::raft::Types;
@@ -56,7 +56,7 @@ fn answering(
 /// Tells openraft to hand the leadership over. Returns `false` if openraft has ended.
 pub(crate) async fn begin(local: &LocalMember, successor: u64) -> bool {
     let term = local.leader.current().term;
-    point(Point::HandOverBegins);
+    failpoint(Failpoint::HandOverBegins);
     let has_begun =
         calls::trigger(&local.raft, Trigger::TransferLeader { to: successor }).await.is_ok();
     local.leader.note_hand_over(term);

@@ -15,7 +15,7 @@
 use super::earlier_renewals::shorten_sessions;
 use super::ticks::{apply, interregnum, log_deadlines, wait_for_own_ticks};
 use crate::api::{Call, Command, Request};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::member::local_member::LocalMember;
 use crate::types::LeaseId;
 use crate::util::world::skipped_time;
@@ -61,7 +61,7 @@ pub(crate) fn manage_leases(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
 /// Confirms the leadership, waits until all earlier entries are applied, and passes all leases to `state.lessor`, which
 /// tracks their deadlines. Returns whether all steps succeeded.
 async fn begin_lease_term(local: &LocalMember, term: u64) -> bool {
-    point(Point::LeadingBegins);
+    failpoint(Failpoint::LeadingBegins);
     let Ok(confirmed) = local.read_index.confirm().await else { return false };
     let is_own = confirmed.term == term && confirmed.node == local.identity.node;
     if !is_own || local.applied(confirmed.index).await.is_err() {
@@ -75,7 +75,7 @@ async fn begin_lease_term(local: &LocalMember, term: u64) -> bool {
         state.lessor.begin(term, &view.stored_leases()?, view.lease_time(), interregnum);
         Ok(())
     });
-    point(Point::LeadingBegun);
+    failpoint(Failpoint::LeadingBegun);
     match begun.await {
         Ok(()) => true,
         Err(fault) => {
@@ -118,10 +118,10 @@ pub(crate) fn expire(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
             let (deciding_term, leases) = local.state.lessor.due().await;
-            point(Point::LeaseDue);
+            failpoint(Failpoint::LeaseDue);
             let command = Command::Expire { deciding_term, leases: leases.clone() };
             let is_done = apply(&local, command).await;
-            point(Point::LeaseExpired);
+            failpoint(Failpoint::LeaseExpired);
             if mutant(Mutant::ExpireOutlivesTerm) {
                 // A deposed leader insists on its decision.
                 if !is_done {

@@ -10,7 +10,7 @@ use super::context::MemberContext;
 use super::space::quota::RESERVE_MIN;
 use crate::codec::layout::{Input, Layout};
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb;
 use crate::logging::LoggedCondition;
 use crate::mvcc::{ANOTHER_VERSION, LoadError};
@@ -157,13 +157,13 @@ impl PeerServer {
         if let Some(idle) = self.snapshots.take_idle() {
             drop_in_background(idle);
         }
-        point(Point::PeerAsked);
+        failpoint(Failpoint::PeerAsked);
         let (last, is_heartbeat) = (request.last_log_id(), request.entries.is_empty());
         let result = calls::append_entries(&self.context.raft, request).await;
         if is_heartbeat && result.is_ok() && self.context.log_stall().is_some() {
             self.wait_for_log().boxed().await?;
         }
-        point(Point::PeerAnswers);
+        failpoint(Failpoint::PeerAnswers);
         Ok(AppendAnswer::new(&result.map_err(|_| self.context.stopped())?, last).to_bytes())
     }
 
@@ -235,7 +235,7 @@ impl PeerServer {
     async fn transfer(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let request: TransferLeaderRequest<Types> = read(body)?;
         speaks_for(from, request.from_leader())?;
-        point(Point::HandOverArrives);
+        failpoint(Failpoint::HandOverArrives);
         self.context.leader.note_hand_over(request.from_leader().leader_id.term);
         let answer = calls::handle_transfer_leader(&self.context.raft, request).await;
         answer.map(|accepted| accepted.is_ok().to_bytes()).map_err(|_| self.context.stopped())
@@ -269,7 +269,7 @@ impl PeerServer {
 
     async fn begin_repair_source(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let transfer: u64 = read(body)?;
-        point(Point::RepairExportBegins);
+        failpoint(Failpoint::RepairExportBegins);
         // The member `from` wants to repair its state by copying this member's. Refuse if the members' state hashes
         // differ and no hash has a majority: this member's state may be wrong, and a second copy could give it a
         // majority.
@@ -285,7 +285,7 @@ impl PeerServer {
     }
 
     async fn next_repair_chunk(self: &Arc<Self>, from: u64, body: Bytes) -> Result<Bytes, Error> {
-        point(Point::RepairExportsChunk);
+        failpoint(Failpoint::RepairExportsChunk);
         let (transfer, offset): (u64, u64) = read(body)?;
         self.context.state.check()?;
         let (state, rate_limiter) =
@@ -313,7 +313,7 @@ impl PeerServer {
     }
 
     async fn begin(self: &Arc<Self>, from: u64, body: Bytes) -> Result<Bytes, Error> {
-        point(Point::SnapshotBegin);
+        failpoint(Failpoint::SnapshotBegin);
         let (transfer, bytes) = read_begin(body)?;
         // Each sender may have only one unfinished snapshot here, so first drop the snapshot of its earlier transfer.
         let replaced = self.snapshots.replace(from);
@@ -381,7 +381,7 @@ impl PeerServer {
     }
 
     async fn chunk(self: &Arc<Self>, from: u64, body: Bytes) -> Result<Bytes, Error> {
-        point(Point::SnapshotChunk);
+        failpoint(Failpoint::SnapshotChunk);
         let mut input = Input::new(body);
         let offset = u64::read(&mut input).map_err(|_| malformed("snapshot chunk"))?;
         let chunk = input.rest();
@@ -400,7 +400,7 @@ impl PeerServer {
     async fn resume(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let transfer: u64 = read(body)?;
         let guard = self.snapshots.lock(from).await;
-        point(Point::SnapshotResumed);
+        failpoint(Failpoint::SnapshotResumed);
         Ok(incoming_snapshots::received(guard.as_ref(), transfer).to_bytes())
     }
 
@@ -410,7 +410,7 @@ impl PeerServer {
         let not_begun = || malformed("snapshot: it was not begun");
         // If this call is a retry, it waits here for the lock until the first call's validation has ended.
         let guard = self.snapshots.lock(from).await.ok_or_else(not_begun)?;
-        point(Point::SnapshotEnd);
+        failpoint(Failpoint::SnapshotEnd);
         let guard = self.blocking(move || incoming_snapshots::finish(guard, finish)).await?;
         let (mut meta, loaded) = self.snapshots.take(from, guard).ok_or_else(not_begun)?;
         if mutant(Mutant::SnapshotWithOtherMeta) {
@@ -422,7 +422,7 @@ impl PeerServer {
         if meta.last_log_id.is_some_and(|last| last.leader_id > vote.leader_id) {
             return Err(malformed("snapshot: its last entry is of a later leader than its sender"));
         }
-        point(Point::SnapshotValid);
+        failpoint(Failpoint::SnapshotValid);
         self.context.state.metrics.count(Count::SnapshotsReceived, 1);
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(loaded) };
         let answer = calls::install_full_snapshot(&self.context.raft, vote, snapshot).await;

@@ -15,7 +15,7 @@
 use super::gateway::Gateway;
 use crate::api::{Applied, Call, Request, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::raft::Payload;
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::types::NodeId;
@@ -64,11 +64,11 @@ impl Gateway {
         let started = Instant::now();
         let timeout = deadline.saturating_duration_since(started);
         let request = Request::Propose { proposals, forwarded: true };
-        point(Point::ForwardProposals);
+        failpoint(Failpoint::ForwardProposals);
         let call = Call { request, timeout };
         let answer =
             leader.call_until(call, self.context.leader.wait_until_replaced(leadership)).await;
-        point(Point::ForwardAnswered);
+        failpoint(Failpoint::ForwardAnswered);
         let tried = attempts_in(answer, batch, started, deadline);
         tried.into_iter().map(|attempt| self.convert_forwarded(attempt)).collect()
     }
@@ -116,7 +116,7 @@ impl Gateway {
                 } else {
                     match self.client_of_leader(&leadership, forwarded) {
                         Ok(client) => {
-                            point(Point::ForwardCall);
+                            failpoint(Failpoint::ForwardCall);
                             let timeout = deadline.saturating_duration_since(Instant::now());
                             let call = Call { request: to_leader.clone(), timeout };
                             let replaced = self.context.leader.wait_until_replaced(&leadership);

@@ -8,7 +8,7 @@ use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::RequestTimes;
 use crate::api::{Call, Command, CommandKind, Request, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::member::leases::gathered::{RenewalSender, TIME_LEFT_MIN};
 use crate::mvcc::LISTED_KEY_BYTES;
 use crate::raft::lessor::{Remaining, Renewed};
@@ -165,7 +165,7 @@ impl Gateway {
         leases: &[LeaseId],
         deadline: Instant,
     ) -> Result<Response, Error> {
-        point(Point::LeaseRenew);
+        failpoint(Failpoint::LeaseRenew);
         let confirmed = self.confirm_leader(deadline).await?;
         self.applied(confirmed.index, deadline).await?;
         // If another member has become the leader meanwhile, the quorum has confirmed the new leader, and this member
@@ -173,7 +173,7 @@ impl Gateway {
         if confirmed.node != self.context.identity.node {
             return Err(Reason::NoLeader.into());
         }
-        point(Point::LeaseConfirmed);
+        failpoint(Failpoint::LeaseConfirmed);
         // A new leader may still be loading the leases. Wait for that: failing would cost the sender two round trips.
         let renew = || self.context.state.lessor.renew(confirmed.term, leases);
         let until = deadline.min(Instant::now() + self.context.timing.heartbeat);
@@ -182,7 +182,7 @@ impl Gateway {
             sleep(self.context.timing.heartbeat / 50).await;
             renewed = renew();
         }
-        point(Point::LeaseRenewed);
+        failpoint(Failpoint::LeaseRenewed);
         let Renewed { mut results, logged } = renewed.ok_or(Reason::NoLeader)?;
         if let Some(logged) = logged {
             let waiting = Instant::now();

@@ -9,7 +9,7 @@ use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestRecord, RequestTimes, kind_of_txn, record_immediate};
 use crate::api::{self, Query, Request, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::mvcc::{self, View};
 use crate::raft::run_blocking;
 use crate::telemetry::metrics::names::RequestKind;
@@ -67,7 +67,7 @@ impl Gateway {
             let gateway = self.clone();
             return self.run_long_read(move || gateway.read(&query), deadline).await?;
         }
-        point(Point::ReadAnswer);
+        failpoint(Failpoint::ReadAnswer);
         self.read(&query)
     }
 
@@ -108,7 +108,7 @@ impl Gateway {
                 outcomes.push(Err(Reason::ResultTooLarge { limit }.into()));
                 continue;
             }
-            point(Point::ReadAnswer);
+            failpoint(Failpoint::ReadAnswer);
             let outcome = self.read(query);
             if let Ok(TxnOutcome { results, .. }) = &outcome
                 && let Some(OpResult::Get(Some(kv))) = results.first()
@@ -136,12 +136,12 @@ impl Gateway {
             needs_index = false;
         }
         if needs_index {
-            point(Point::ReadRound);
+            failpoint(Failpoint::ReadRound);
             let position = self.confirm_leader(deadline).await?;
-            point(Point::ReadConfirmed);
+            failpoint(Failpoint::ReadConfirmed);
             record.confirmed = Some(Instant::now());
             self.applied(position.index, deadline).await?;
-            point(Point::ReadApplied);
+            failpoint(Failpoint::ReadApplied);
         }
         record.confirmed.get_or_insert(started);
         if let Some(revision) = revision_min {

@@ -20,7 +20,7 @@ use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestTimes, WriteProgress, WriteRecord};
 use crate::api::{Applied, CommandKind, EncodedProposal, Response};
 use crate::error::{Error, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::member::admission::run_in_task;
 use crate::member::context::MemberContext;
 use crate::member::raise_level::wait_for_served_level;
@@ -202,7 +202,7 @@ impl Gateway {
             Attempt::Answered(Err(error.unknown_outcome()))
         };
         let stopped = || Attempt::Answered(Err(self.context.stopped().unknown_outcome()));
-        point(Point::Proposed);
+        failpoint(Failpoint::Proposed);
         // The group commit may hold the entries briefly, so that openraft replicates several calls together.
         let sent = self.context.group_commit.append(&self.context.raft, batch);
         let sent = timeout_at(deadline, sent).await;
@@ -220,7 +220,7 @@ impl Gateway {
         let mut tried = Vec::with_capacity(batch.len());
         let receive = async {
             for _ in batch {
-                point(Point::ProposalApplied);
+                failpoint(Failpoint::ProposalApplied);
                 tried.push(match answers.next().await {
                     Some(Ok(Ok(written))) => {
                         progress.index = Some(written.log_id.index);

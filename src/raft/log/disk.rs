@@ -29,7 +29,7 @@ use super::segment::{self, LogBatch, LogBatches, Segment, SegmentError, Window};
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
 use crate::error::Fault;
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::{self, OpenDirectory};
 use crate::logging::LoggedCondition;
 use crate::raft::format::entry_bytes;
@@ -237,7 +237,7 @@ impl Disk {
             *size - end
         };
         segment.write(*batch, *block, &content, zeros)?;
-        point(Point::LogBeforeSync);
+        failpoint(Failpoint::LogBeforeSync);
         segment.sync()?;
         segment.known_file().check()?;
         let begin = *block * CONTENT_BYTES as u32;

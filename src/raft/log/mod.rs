@@ -41,7 +41,7 @@ use super::format::{entry_bytes, memory_bytes};
 use super::{Entry, LogId, Vote};
 use crate::api::level::Level;
 use crate::error::Fault;
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::lmdb::Worker;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::Timeline;
@@ -420,7 +420,7 @@ impl LogStore {
             let count = sizes.take_while(|before| follows && *before <= bytes_max).count();
             (on_disk, in_memory.take(count).cloned().collect::<Vec<_>>())
         };
-        point(Point::LogRead);
+        failpoint(Failpoint::LogRead);
         #[cfg(test)]
         tests::seam::before_read(&self.inner.dir);
         disk::read(&on_disk, |entry| batch.take(entry))?;

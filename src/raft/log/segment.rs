@@ -25,7 +25,7 @@ use super::block::{self, BLOCK_BYTES, Block, CONTENT_BYTES};
 use crate::api::level::Level;
 use crate::codec::buffers::with_scratch;
 use crate::error::Fault;
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::lmdb::{self, KnownFile, OpenDirectory};
 use bytes::Bytes;
 use std::fs::{self, File};
@@ -84,10 +84,10 @@ impl Segment {
         let file = options.read(true).write(true).create(true).truncate(false).open(&draft);
         let file = file.map_err(tried)?;
         file.write_all_at(&bytes, 0).map_err(tried)?;
-        point(Point::SegmentDrafted);
+        failpoint(Failpoint::SegmentDrafted);
         lmdb::sync_file(&file).map_err(tried)?;
         fs::rename(&draft, &path).map_err(tried)?;
-        point(Point::SegmentRenamed);
+        failpoint(Failpoint::SegmentRenamed);
         dir.sync()?;
         Ok(Self { number, known: KnownFile::at(&path), path, file })
     }
@@ -107,7 +107,7 @@ impl Segment {
     pub(super) fn recycle(&self, dir: &OpenDirectory) -> Result<(), Fault> {
         let tried = lmdb::cannot("rename", &self.path);
         fs::rename(&self.path, dir.path().join(DRAFT)).map_err(tried)?;
-        point(Point::SegmentRecycled);
+        failpoint(Failpoint::SegmentRecycled);
         dir.sync()
     }
 

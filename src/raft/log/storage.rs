@@ -2,7 +2,7 @@
 
 use super::writer::LogJob;
 use super::{LogStore, READ_BYTES_MAX, STAGED_BYTES_MAX, io_error};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::raft::{Entry, LogId, Types, Vote, trace_entry};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use std::fmt::Debug;
@@ -56,25 +56,25 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        point(Point::LogVote);
+        failpoint(Failpoint::LogVote);
         let (done, written) = oneshot::channel();
         let vote = *vote;
         self.submit(&mut self.shared(), |_| LogJob::Vote { vote, done }).map_err(io_error)?;
         if mutant(Mutant::VoteNotSynced) {
-            point(Point::LogVoteSaved);
+            failpoint(Failpoint::LogVoteSaved);
             self.shared().vote = Some(vote);
             return Ok(());
         }
         let written = written.await.unwrap_or_else(|_| Err(self.cause()));
         written.map_err(io_error)?;
-        point(Point::LogVoteSaved);
+        failpoint(Failpoint::LogVoteSaved);
         self.shared().vote = Some(vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        point(Point::LogCommitted);
+        failpoint(Failpoint::LogCommitted);
         let mut shared = self.shared();
         (shared.committed, shared.unsent_commit) = (Some(committed), Some(committed));
         Ok(())
@@ -89,7 +89,7 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        point(Point::LogAppend);
+        failpoint(Failpoint::LogAppend);
         let entries: Vec<Entry> = entries.into_iter().collect();
         let span = |parent, index: u64| tracing::debug_span!(parent: parent, "log", index);
         let _spans = entries.iter().filter_map(|entry| trace_entry(entry, span)).collect();
@@ -106,28 +106,28 @@ impl RaftLogStorage<Types> for LogStore {
         drop(shared);
         let append = LogJob::Append { job, committed, entries, flushed, _spans };
         self.inner.writer.send(append).map_err(io_error)?;
-        point(Point::LogAppended);
+        failpoint(Failpoint::LogAppended);
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        point(Point::LogTruncate);
+        failpoint(Failpoint::LogTruncate);
         let mut shared = self.shared();
         shared.truncate_tail(last);
         let from = last.map_or(0, |id| id.index + 1);
         self.submit(&mut shared, |_| LogJob::Truncate { from }).map_err(io_error)?;
         drop(shared);
-        point(Point::LogTruncated);
+        failpoint(Failpoint::LogTruncated);
         Ok(())
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        point(Point::LogPurge);
+        failpoint(Failpoint::LogPurge);
         let mut shared = self.shared();
         shared.purge_tail(upto);
         self.submit(&mut shared, |_| LogJob::Purge { upto }).map_err(io_error)?;
         drop(shared);
-        point(Point::LogPurged);
+        failpoint(Failpoint::LogPurged);
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use super::record::Meta;
 use super::{Flushed, LogStore, SharedLog};
 use crate::codec::layout::Layout;
 use crate::error::Fault;
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::KnownFile;
 use crate::logging::{Library, quiet};
 use crate::raft::{Entry, LogId, Types, Vote};
@@ -95,13 +95,15 @@ impl LogJob {
             Self::Value { name, value, .. } => writing.value(*name, value.clone()),
             Self::Barrier { .. } | Self::Hold { .. } => {}
         }
-        point(match self {
-            Self::Vote { .. } => Point::LogWritesVote,
-            Self::Append { .. } => Point::LogWritesEntries,
-            Self::Truncate { .. } => Point::LogWritesTruncation,
-            Self::Purge { .. } => Point::LogWritesPurge,
-            Self::Committed { .. } => Point::LogWritesCommitted,
-            Self::Value { .. } | Self::Barrier { .. } | Self::Hold { .. } => Point::LogWritesRecord,
+        failpoint(match self {
+            Self::Vote { .. } => Failpoint::LogWritesVote,
+            Self::Append { .. } => Failpoint::LogWritesEntries,
+            Self::Truncate { .. } => Failpoint::LogWritesTruncation,
+            Self::Purge { .. } => Failpoint::LogWritesPurge,
+            Self::Committed { .. } => Failpoint::LogWritesCommitted,
+            Self::Value { .. } | Self::Barrier { .. } | Self::Hold { .. } => {
+                Failpoint::LogWritesRecord
+            }
         });
     }
 }
@@ -155,7 +157,7 @@ pub(super) fn writer(
         if queued.len() < DEFERRED_MAX && queued.iter().all(LogJob::is_deferrable) {
             return;
         }
-        point(Point::LogBatch);
+        failpoint(Failpoint::LogBatch);
         let mut jobs = mem::take(&mut queued);
         if mutant(Mutant::AcknowledgeBeforeSync) {
             acknowledge_too_early(&mut jobs);
@@ -166,7 +168,7 @@ pub(super) fn writer(
         };
         match &written {
             Ok(()) => {
-                point(Point::LogSynced);
+                failpoint(Failpoint::LogSynced);
                 if let Some(last) = last_append(&jobs) {
                     flushed.send_modify(|flushed| flushed.job = last);
                 }
@@ -177,12 +179,12 @@ pub(super) fn writer(
                 flushed.send_modify(|flushed| flushed.failed = Some(fault.clone()));
             }
         }
-        point(Point::LogSettled);
+        failpoint(Failpoint::LogSettled);
         let last = last_append(&jobs).unwrap_or(0);
         let waiters = lock(&shared).take_waiters(&written, last);
         waiters.into_iter().for_each(|waiter| waiter(written.clone()));
         quiet(Library::Openraft, || answer(jobs, &written));
-        point(Point::LogAnswered);
+        failpoint(Failpoint::LogAnswered);
     }
 }
 

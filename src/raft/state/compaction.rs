@@ -20,7 +20,7 @@
 use super::State;
 use super::threads::{FlushJob, replying};
 use crate::error::Fault;
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use futures::future::BoxFuture;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -113,13 +113,13 @@ impl State {
         let step = move |state: &Arc<Self>| {
             // After a failed write nothing more may be written.
             let store = state.check().and_then(|()| state.store())?;
-            point(Point::CompactStep);
+            failpoint(Failpoint::CompactStep);
             let begun = Instant::now();
             let stepped =
                 store.compact_step(rows).and_then(|is_done| state.measure().map(|()| is_done));
             let is_done = stepped.inspect_err(|fault| drop(state.fail(fault.clone())))?;
             if is_done {
-                point(Point::CompactStepDone);
+                failpoint(Failpoint::CompactStepDone);
             }
             Ok((is_done, begun.elapsed()))
         };

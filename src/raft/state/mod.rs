@@ -64,7 +64,7 @@ use super::lessor::Lessor;
 use super::log::LogStore;
 use super::rate_limit::{CountGuard, TransferCounter, TransferLimit};
 use crate::error::{Error, ErrorKind, Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::{self, DirectoryLock, ScanMarker, Worker};
 use crate::mvcc::{
     Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
@@ -460,7 +460,7 @@ impl State {
         if mutant(Mutant::AnsweredBeforeVisible) {
             self.tell(progress);
         }
-        point(Point::StateBeforePublish);
+        failpoint(Failpoint::StateBeforePublish);
         // After the shutdown the version stays `None`.
         self.version.rcu(|now| now.as_ref().map(|_| Arc::clone(&version)));
         self.tell(progress);
@@ -622,7 +622,7 @@ impl State {
         self.hash_checkpoints().clear();
         self.show(version);
         self.measure()?;
-        point(Point::SnapshotSwapped);
+        failpoint(Failpoint::SnapshotSwapped);
         self.watches.wake_all(revision);
         Ok(core)
     }

@@ -22,7 +22,7 @@
 
 use crate::codec::layout::Layout;
 use crate::error::Fault;
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::log::{LogStore, io_error};
@@ -106,12 +106,12 @@ impl StateMachine {
         (bytes, spans): (usize, Vec<PortableSpan>),
     ) -> Result<(), Fault> {
         let Some(last) = entries.last().map(|last| last.position.index) else { return Ok(()) };
-        point(Point::ApplyCalled);
+        failpoint(Failpoint::ApplyCalled);
         self.check_gapless(&entries)?;
         self.state.note_committed(last);
         self.state.submit(entries, responders, bytes).await?;
         self.state.end_when_applied(spans);
-        point(Point::ApplyQueued);
+        failpoint(Failpoint::ApplyQueued);
         self.submitted = Some(last);
         Ok(())
     }
@@ -148,13 +148,13 @@ impl StateMachine {
                     "a snapshot has the metadata {wanted}, but its content belongs to {content}"
                 )));
             }
-            point(Point::SnapshotInstall);
+            failpoint(Failpoint::SnapshotInstall);
             if let Some(log) = &self.log {
                 log.flush().await?;
             }
-            point(Point::SnapshotLogFlushed);
+            failpoint(Failpoint::SnapshotLogFlushed);
             self.state.swap(loaded).await?;
-            point(Point::SnapshotInstalled);
+            failpoint(Failpoint::SnapshotInstalled);
             self.submitted = content.last_log_id.map(|id| id.index);
             Ok(())
         })
@@ -244,7 +244,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf>> {
-        point(Point::SnapshotAsked);
+        failpoint(Failpoint::SnapshotAsked);
         // Return only durable data, because openraft may purge the log up to the snapshot's position. Leave out the
         // entries that are not flushed yet: a flush would take time, and no entry is applied until this call returns.
         let view = self.state.durable_now().await.map_err(|fault| self.stop(fault))?;
@@ -275,13 +275,13 @@ impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf> {
         let view = self.view.get_mut().ignore_poison().take();
         let stop = |fault| stop(&self.state, fault);
-        point(Point::SnapshotBuild);
+        failpoint(Failpoint::SnapshotBuild);
         let view = match view {
             Some(view) => view.await,
             None => self.state.durable_view().await,
         };
         let view = view.map_err(stop)?;
-        point(Point::SnapshotSynced);
+        failpoint(Failpoint::SnapshotSynced);
         let meta = meta(&view).map_err(stop)?;
         Ok(Snapshot { meta, snapshot: SnapshotData::View(Box::new(view)) })
     }

@@ -5,7 +5,7 @@ use crate::anchor::link::AnchorLink;
 use crate::api::Response;
 use crate::api::locate::{Instruction, Locate, Presence};
 use crate::error::{Error, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::member::elections::hand_over;
@@ -49,7 +49,7 @@ pub(crate) fn manage_members(
                 }
                 continue;
             };
-            point(Point::AutopilotSteps);
+            failpoint(Failpoint::AutopilotSteps);
             let (node, limit) = (context.identity.node, timing.patience() * 2);
             let taken = timeout(limit, take(&context, &metrics, step.clone())).await;
             match taken.unwrap_or_else(|_| Err(Reason::DeadlinePassed { waited: limit }.into())) {

@@ -34,7 +34,7 @@ use crate::api::founding::{LeaseDeadlines, Tail};
 use crate::api::locate::{GroupOrigin, Locate, Presence};
 use crate::client::relay::RelayRoute;
 use crate::error::Result;
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::node::Entrance;
 use crate::raft::directories::retire::{self, Disposal};
 use crate::raft::identity::{
@@ -160,7 +160,7 @@ impl ReplicaDriver {
             probe.gaps.is_empty() && probe.has_no_group() && incarnations.eq(reserved.clone())
         };
         let probe = Probe::new(&own.name, self.locator.ask(requests, &mut |_| false).await, None);
-        point(Point::FoundingReserved);
+        failpoint(Failpoint::FoundingReserved);
         if !is_reserved(&probe) {
             return None;
         }
@@ -173,7 +173,7 @@ impl ReplicaDriver {
 
     /// Founds a group with the reserved replicas of `probe`.
     async fn found_first(&mut self, probe: &Probe) -> Result<()> {
-        point(Point::FoundingChecked);
+        failpoint(Failpoint::FoundingChecked);
         // Only this replica has the restored state, so the others join and get a snapshot.
         let count = if self.restored.is_some() { 1 } else { self.roster.options.voters as usize };
         let founders: Vec<_> =
@@ -216,7 +216,7 @@ impl ReplicaDriver {
         let outcome = self.win_record(&anchor, claim).await;
         anchor.prompted.notify_one();
         if let Ok(Some((record @ AnchorRecord { group: Some(new), .. }, state))) = outcome {
-            point(Point::ClaimWritten);
+            failpoint(Failpoint::ClaimWritten);
             self.machine.note_won_claim();
             self.set_route(RelayRoute::None);
             self.log.replaced(&record);
@@ -275,7 +275,7 @@ impl ReplicaDriver {
         if chosen.state == FirstState::Empty {
             anchor.rules().check_empty_start()?;
         }
-        point(Point::ClaimPrepared);
+        failpoint(Failpoint::ClaimPrepared);
         let claimant = Claimant {
             reason: claim.reason,
             address: own.address,

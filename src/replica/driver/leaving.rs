@@ -11,7 +11,7 @@ use crate::anchor::objects::{AnchorError, DataPosition, SavedState};
 use crate::api::founding::is_needed;
 use crate::api::level::Level;
 use crate::error::{Reason, Result};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::member::context::MemberContext;
 use crate::raft::directories::retire::Disposal;
 use crate::raft::run_blocking;
@@ -129,14 +129,14 @@ impl ReplicaDriver {
         let position = DataPosition::new(group, copy.last_entry);
         let saved_state = anchor.saved_state_at(position, data);
         store_last_saved_state(anchor, &saved_state, level).await?;
-        point(Point::ClosingStored);
+        failpoint(Failpoint::ClosingStored);
         // The record stays open, so that a successor waits until those sessions have ended.
         if !has_sessions {
             return Ok(());
         }
         let files = self.files();
         run_blocking(move || files.set_aside()).await??;
-        point(Point::ClosingRetired);
+        failpoint(Failpoint::ClosingRetired);
         loop {
             match anchor.try_closing(position).await {
                 Ok(true) => return Ok(()),

@@ -21,7 +21,7 @@ use crate::anchor::link::{
 };
 use crate::anchor::objects::{AnchorChange, AnchorError, DataPosition, SavedState};
 use crate::api::level::Level;
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::types::AnchorUsage;
@@ -252,7 +252,7 @@ impl<'a> Saver<'a> {
     ) -> Result<DataPosition, SaveFailure> {
         let may_append =
             self.anchor.record_save(save).await.map_err(|error| self.failure(error))?;
-        point(Point::SaveRecorded);
+        failpoint(Failpoint::SaveRecorded);
         self.appended = appended.filter(|_| may_append);
         Ok(save.position)
     }
@@ -291,7 +291,7 @@ impl<'a> Saver<'a> {
         }
         let saved_state = self.anchor.saved_state_at(position, data);
         self.store(&saved_state, excerpt.level).await.map_err(|error| self.failure(error))?;
-        point(Point::SavedStateStored);
+        failpoint(Failpoint::SavedStateStored);
         self.written = Some(position);
         self.note_in_store(began);
         if mutant(Mutant::WholeSaveNeedsNoRecord) {

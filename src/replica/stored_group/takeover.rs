@@ -17,7 +17,7 @@ use crate::anchor::rules::{
 };
 use crate::api::founding::{EarlierRevisions, LeaseDeadlines};
 use crate::error::{Error, Reason, Result};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::member::backup::running_member::{RestoreOptions, inspect, restore};
 use crate::node::{Node, map_size};
 use crate::raft::identity::{random_u128, wall_clock};
@@ -121,7 +121,7 @@ impl StoredGroup {
                 }
                 sleep(POLL).await;
             };
-            point(Point::RecordBlocked);
+            failpoint(Failpoint::RecordBlocked);
             if block.reason == ClaimReason::Expired {
                 block.outlast_permit().await?;
             }
@@ -357,11 +357,11 @@ impl AnchorDraft {
             let position = DataPosition::new(group.into(), last);
             let backup = block.link.saved_state_at(position, excerpt.bytes.ok_or_else(too_large)?);
             block.write(&claim).await?;
-            point(Point::ClaimWritten);
+            failpoint(Failpoint::ClaimWritten);
             let closed = async {
                 let stored = block.link.store_saved_state(&backup, excerpt.level, true).await;
                 stored.map_err(|error| block.group.error(error))?;
-                point(Point::ClosingStored);
+                failpoint(Failpoint::ClosingStored);
                 block.read().await?;
                 let swap = block.link.rules().closing(Instant::now(), position, random());
                 block.write(&swap.ok_or_else(taken)?).await

@@ -3,7 +3,7 @@
 //! ```text
 //!          SIGKILL, SIGSTOP, SIGCONT                    output: each request, its time and result
 //! crash ──────────────────────────────▶ 3 member processes ──────────────────────────────────────────▶ check
-//!          points: kill it here, or pause it here        output: the events of each watch
+//!          failpoints: kill it here, or pause it here    output: the events of each watch
 //! ```
 //!
 //! | file | |
@@ -11,14 +11,14 @@
 //! | `check` | compares the output of the members with the history of the group |
 //! | `outside` | remote clients |
 //! | `pauses` | members that are stopped for a while |
-//! | `points` | a kill and a pause at every named point of the code, which only `make stress` runs |
+//! | `failpoints` | a kill and a pause at every failpoint, which only `make stress` runs |
 //!
 //! `KILLS=300 PAUSES=50 OUTSIDE=600` sets how long the tests run; see `make stress ONLY=crash`.
 
 mod check;
+mod failpoints;
 mod outside;
 mod pauses;
-mod points;
 
 use crate::kit::process::Group;
 use crate::kit::{Dice, is_thorough};

@@ -24,12 +24,12 @@ use crate::check::agreement::Truth;
 use crate::dice::Dice;
 use crate::disk;
 use crate::disk::model::{Loss, Lost, Model};
+use crate::failpoints::Failpoints;
 use crate::group::{Group, History, NEWEST, Setup, dir};
 use crate::history::Moment;
 use crate::many;
 use crate::nemesis::Nemesis;
 use crate::net::{Net, Weather};
-use crate::points::Points;
 use crate::run::{self, Run};
 use crate::system;
 use crate::tuning;
@@ -88,9 +88,10 @@ pub fn one(seed: u64, images: u64) -> Report {
     let mut dice = Dice::new(seed).fork("moments");
     let setup = setup(seed);
     let net = Net::new(dice.fork("net"), setup.weather);
-    let points = Points::new(dice.fork("points"), net.clone(), Book::default(), &root, &setup);
+    let failpoints =
+        Failpoints::new(dice.fork("points"), net.clone(), Book::default(), &root, &setup);
     quorate::sim::install_tuning(tuning::of_seed(seed));
-    quorate::sim::install_hook(points.clone());
+    quorate::sim::install_hook(failpoints.clone());
     let recording = Recording::make(&setup, &root);
     let mut report = Report { violations: recording.violations.clone(), ..Report::default() };
     report.count("recordings", 1);
@@ -119,8 +120,8 @@ pub fn one(seed: u64, images: u64) -> Report {
             }
             images_left -= 1;
             let image = Image { recording: &recording, at, end, number: images - images_left };
-            let (net, points) = (net.clone(), points.clone());
-            image.try_on(&disks, &setup, &root, (net, points), &mut report);
+            let (net, failpoints) = (net.clone(), failpoints.clone());
+            image.try_on(&disks, &setup, &root, (net, failpoints), &mut report);
         }
     }
     if report.violations.is_empty() || std::env::var_os("MUTANTS").is_some() {
@@ -184,7 +185,7 @@ impl Image<'_> {
         disks: &Disks,
         setup: &Setup,
         root: &Path,
-        (net, points): (Net, Points),
+        (net, failpoints): (Net, Failpoints),
         report: &mut Report,
     ) {
         let mut dice = Dice::new(setup.seed).fork(&format!("image {}", self.number));
@@ -212,7 +213,7 @@ impl Image<'_> {
         report.count("writes torn", lost.torn);
         report.count("names lost", lost.names);
         report.count("answers that had to hold", acknowledged as u64);
-        let found = self.start(setup, root, (net, points), pages, truth, &mut dice);
+        let found = self.start(setup, root, (net, failpoints), pages, truth, &mut dice);
         report.simulated += found.1;
         if !found.0.is_empty() {
             for (index, image) in images.into_iter().enumerate() {
@@ -231,13 +232,13 @@ impl Image<'_> {
         &self,
         setup: &Setup,
         root: &Path,
-        (net, points): (Net, Points),
+        (net, failpoints): (Net, Failpoints),
         pages: Pages,
         truth: Truth,
         dice: &mut Dice,
     ) -> (Vec<String>, Duration) {
         let head = truth.head();
-        let group = Group::new(setup.clone(), root, Book::of(pages), net, points);
+        let group = Group::new(setup.clone(), root, Book::of(pages), net, failpoints);
         let nemesis = Nemesis::none(&group);
         let mut run = Run::new(group, nemesis, truth);
         (0..MEMBERS).for_each(|index| run.group.start(index));

@@ -13,13 +13,13 @@ use super::fleet::{End, Fleet};
 use super::process::HEARTBEAT;
 use super::store::{Store, StoreFault};
 use super::traps::Effect;
-use super::{Condition, POINTS, Plot, Run};
+use super::{Condition, FAILPOINTS, Plot, Run};
 use crate::book::Book;
 use crate::net::HostId;
 use crate::run::Report;
 use quorate::KeyRange;
 use quorate::anchor::AnchorSlot;
-use quorate::sim::Point;
+use quorate::sim::Failpoint;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -147,7 +147,7 @@ impl Run {
             }
             4 => hosts.iter().for_each(|host| self.fleet.restart(*host, self.dice.roll(beats))),
             5 => hosts.iter().for_each(|host| self.fleet.pause(*host, beats)),
-            6 | 7 => self.arm(&POINTS[2..]),
+            6 | 7 => self.arm(&FAILPOINTS[2..]),
             8 => {
                 hosts.iter().for_each(|host| self.fleet.shut_down(*host));
                 self.add(usize::from(all.len() < 5));
@@ -171,8 +171,9 @@ impl Run {
             }
             self.wait(5, 20);
             if self.dice.percent(50) {
-                let point = *self.dice.pick(&[Point::SavedStateStored, Point::SaveRecorded]);
-                self.fleet.traps.arm(point, Effect::Replace);
+                let failpoint =
+                    *self.dice.pick(&[Failpoint::SavedStateStored, Failpoint::SaveRecorded]);
+                self.fleet.traps.arm(failpoint, Effect::Replace);
                 self.fleet.until(20, |it| it.traps.state().armed.is_empty());
             }
             self.vanish();
@@ -213,8 +214,9 @@ impl Run {
     fn paused_saver(&mut self) {
         self.found(3);
         for _ in 0..3 {
-            let point = *self.dice.pick(&[Point::SavedStateStored, Point::SaveRecorded]);
-            self.fleet.traps.arm(point, Effect::Pause);
+            let failpoint =
+                *self.dice.pick(&[Failpoint::SavedStateStored, Failpoint::SaveRecorded]);
+            self.fleet.traps.arm(failpoint, Effect::Pause);
             self.wait(15, 25);
         }
     }
@@ -230,7 +232,7 @@ impl Run {
         }
         self.wait(2, 12);
         if self.dice.percent(50) {
-            self.fleet.traps.arm(Point::PermitConfirmed, Effect::Pause);
+            self.fleet.traps.arm(Failpoint::PermitConfirmed, Effect::Pause);
             self.fleet.until(10, |it| !it.all_stay());
         }
         if self.dice.percent(85) {
@@ -256,7 +258,7 @@ impl Run {
         self.dice.shuffle(&mut hosts);
         self.fleet.cut(&hosts[..1], &hosts[1..]);
         self.wait(5, 30);
-        self.arm(&POINTS[2..]);
+        self.arm(&FAILPOINTS[2..]);
         hosts[1..].iter().for_each(|host| self.fleet.remove(*host, End::PowerLoss));
         self.wait(30, 45);
     }
@@ -268,7 +270,7 @@ impl Run {
         self.wait(0, 10);
         let has_fault = self.dice.percent(50);
         if has_fault {
-            self.arm(&POINTS[POINTS.len() - 4..]);
+            self.arm(&FAILPOINTS[FAILPOINTS.len() - 4..]);
         }
         old.iter().for_each(|host| self.fleet.shut_down(*host));
         let overlaps = self.dice.percent(50);
@@ -290,7 +292,7 @@ impl Run {
         if count == 2 && self.dice.percent(30) {
             // The follower misses the promotion of a third voter.
             let follower = hosts[usize::from(self.fleet.leads(hosts[0]))];
-            self.fleet.traps.arm(Point::AutopilotSteps, Effect::IsolateOther(follower));
+            self.fleet.traps.arm(Failpoint::AutopilotSteps, Effect::IsolateOther(follower));
             self.add(1);
             self.fleet.until(30, |it| it.traps.state().armed.is_empty());
             // A renewal of the permit would make the claim of the follower fail.

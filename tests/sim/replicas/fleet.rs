@@ -373,7 +373,7 @@ impl Fleet {
                     self.restart(host, beats / 4);
                     let dir = &self.pods[&host].dir;
                     let _ = std::fs::remove_dir_all(dir);
-                    std::fs::rename(image_of(dir), dir).expect("the point has made a copy");
+                    std::fs::rename(image_of(dir), dir).expect("the failpoint has made a copy");
                 }
                 Effect::Replace => {
                     self.remove(host, End::Kill);

@@ -32,7 +32,7 @@ use crate::net::HostId;
 use crate::run::Report;
 use fleet::{End, Fleet};
 use process::Ack;
-use quorate::sim::Point;
+use quorate::sim::Failpoint;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -43,20 +43,20 @@ const READY_BEATS: u64 = 400;
 /// The number of heartbeats within which the two groups of a split brain must notice each other.
 const ALARM_BEATS: u64 = 100;
 
-/// The points at which a replica is killed or paused.
-pub const POINTS: [Point; 12] = [
-    Point::FoundingReserved,
-    Point::FoundingChecked,
-    Point::FoundingStored,
-    Point::AutopilotSteps,
-    Point::RefoundingRetired,
-    Point::PermitConfirmed,
-    Point::SavedStateStored,
-    Point::SaveRecorded,
-    Point::ClaimPrepared,
-    Point::ClaimWritten,
-    Point::ClosingStored,
-    Point::ClosingRetired,
+/// The failpoints at which a replica is killed or paused.
+pub const FAILPOINTS: [Failpoint; 12] = [
+    Failpoint::FoundingReserved,
+    Failpoint::FoundingChecked,
+    Failpoint::FoundingStored,
+    Failpoint::AutopilotSteps,
+    Failpoint::RefoundingRetired,
+    Failpoint::PermitConfirmed,
+    Failpoint::SavedStateStored,
+    Failpoint::SaveRecorded,
+    Failpoint::ClaimPrepared,
+    Failpoint::ClaimWritten,
+    Failpoint::ClosingStored,
+    Failpoint::ClosingRetired,
 ];
 
 /// The documented condition that a run keeps. Under A or B there is no split brain.
@@ -154,7 +154,7 @@ impl Run {
         let count = self.count();
         self.add(count);
         self.hide_some();
-        (0..self.dice.roll(4)).for_each(|_| self.arm(&POINTS[..3]));
+        (0..self.dice.roll(4)).for_each(|_| self.arm(&FAILPOINTS[..3]));
         // The first attempt begins after 25 heartbeats without a change.
         self.wait(22, 28);
         self.random_faults();
@@ -163,7 +163,7 @@ impl Run {
     fn replacing(&mut self) {
         let count = self.count();
         self.found(count);
-        self.arm(&[Point::AutopilotSteps]);
+        self.arm(&[Failpoint::AutopilotSteps]);
         self.replace_one(End::Kill);
         self.random_faults();
     }
@@ -188,7 +188,7 @@ impl Run {
         self.fleet.hide(b, &[a, c, d]);
         self.fleet.hide(c, &[a, b, d]);
         if self.dice.percent(50) {
-            self.arm(&POINTS[..3]);
+            self.arm(&FAILPOINTS[..3]);
         }
         self.wait(24, 36);
         self.fleet.hide(b, &[c, d]);
@@ -273,7 +273,7 @@ impl Run {
         (self.may_found_again, self.may_lose_majority) = (refounds, !refounds);
         if refounds {
             if self.dice.percent(50) {
-                self.fleet.traps.arm(Point::RefoundingRetired, traps::Effect::Restart);
+                self.fleet.traps.arm(Failpoint::RefoundingRetired, traps::Effect::Restart);
             }
             self.fleet.require(READY_BEATS, "no loss is reported", Fleet::reports_lost_majority);
             self.fleet.refound(hosts[2]);
@@ -297,7 +297,7 @@ impl Run {
             Fleet::reports_lost_majority,
         );
         self.wait(15, 20);
-        self.fleet.traps.arm(Point::RefoundingRetired, traps::Effect::Pause);
+        self.fleet.traps.arm(Failpoint::RefoundingRetired, traps::Effect::Pause);
         self.fleet.hosts().into_iter().for_each(|host| self.fleet.refound(host));
         self.may_found_again = true;
         self.wait(50, 60);
@@ -369,10 +369,10 @@ impl Run {
         self.fleet.require(READY_BEATS, "a shutdown does not end", have_ended);
     }
 
-    fn arm(&mut self, points: &[Point]) {
+    fn arm(&mut self, failpoints: &[Failpoint]) {
         use traps::Effect::{Isolate, Pause, Replace, Restart};
         let effect = *self.dice.pick(&[Isolate, Pause, Replace, Restart]);
-        self.fleet.traps.arm(*self.dice.pick(points), effect);
+        self.fleet.traps.arm(*self.dice.pick(failpoints), effect);
     }
 
     /// Two random parts of the replicas, of which the first is not empty.
@@ -416,7 +416,7 @@ impl Run {
                 4 => self.replace_one(End::PowerLoss),
                 5 => self.fleet.restart(host, beats),
                 6 => self.fleet.pause(host, beats),
-                7 => self.arm(&POINTS[..4]),
+                7 => self.arm(&FAILPOINTS[..4]),
                 // A shutdown can leave one voter, which B excludes.
                 8 if self.condition != Condition::B => {
                     self.fleet.shut_down(host);

@@ -17,7 +17,7 @@ use crate::net::HostId;
 use futures::executor::block_on;
 use quorate::admin::Backup;
 use quorate::anchor::AnchorSlot;
-use quorate::sim::Point;
+use quorate::sim::Failpoint;
 use quorate::testing::MemoryAnchor;
 use quorate::{Client, KeyRange};
 use std::path::PathBuf;
@@ -74,7 +74,7 @@ impl Run {
         self.may_found_again = true;
         self.fleet.require(READY_BEATS, "no loss is reported", Fleet::reports_lost_majority);
         if self.dice.percent(30) {
-            self.fleet.traps.arm(Point::RefoundingRetired, Effect::Restart);
+            self.fleet.traps.arm(Failpoint::RefoundingRetired, Effect::Restart);
         }
         self.fleet.refound(deposed);
     }
@@ -124,8 +124,9 @@ impl Run {
         let kept = self.fleet.acks();
         let dir = self.fleet.take_directory(host);
         self.wipe_anchor();
-        let points = [Point::ClaimPrepared, Point::ClaimWritten, Point::RefoundingRetired];
-        self.fleet.traps.arm(*self.dice.pick(&points), Effect::Restart);
+        let failpoints =
+            [Failpoint::ClaimPrepared, Failpoint::ClaimWritten, Failpoint::RefoundingRetired];
+        self.fleet.traps.arm(*self.dice.pick(&failpoints), Effect::Restart);
         self.start_on(dir);
         self.await_ready();
         self.fleet.read_back(&kept);
@@ -161,7 +162,7 @@ impl Run {
         std::fs::write(&file, backup).unwrap();
         block_on(Backup::restore(file, &dir)).unwrap();
         if self.dice.percent(25) {
-            self.fleet.traps.arm(Point::RestoreRenumbered, Effect::Restart);
+            self.fleet.traps.arm(Failpoint::RestoreRenumbered, Effect::Restart);
         }
         self.start_on(dir);
     }

@@ -17,7 +17,7 @@ use crate::history::Moment;
 use quorate::admin::StoredGroup;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::auth::User;
-use quorate::sim::Point;
+use quorate::sim::Failpoint;
 use quorate::{Client, Error, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -197,10 +197,12 @@ impl Run {
             self.fleet.cut(&hosts, &new);
         }
         if self.dice.percent(40) {
-            let points = [Point::RecordBlocked, Point::ClaimWritten, Point::ClosingStored];
-            self.fleet
-                .traps
-                .arm(*self.dice.pick(&points), *self.dice.pick(&[Effect::Replace, Effect::Pause]));
+            let failpoints =
+                [Failpoint::RecordBlocked, Failpoint::ClaimWritten, Failpoint::ClosingStored];
+            self.fleet.traps.arm(
+                *self.dice.pick(&failpoints),
+                *self.dice.pick(&[Effect::Replace, Effect::Pause]),
+            );
         }
         self.run_tool();
         self.wait(5, 20);

@@ -1,19 +1,19 @@
-//! Faults at the named points of founding and replacement.
+//! Faults at the failpoints of founding and replacement.
 //!
-//! A process that is killed at a point still runs until the end of the step. Its network is cut at the point, and its
+//! A process that is killed at a failpoint still runs until the end of the step. Its network is cut at the failpoint, and its
 //! directory is copied there, so that nothing counts that it does later.
 
 use crate::book::Book;
 use crate::dice::{Delay, Dice};
+use crate::failpoints::{ENDED, PROCESS_NAME, STALLED, enabled_mutants};
 use crate::net::{HostId, Net};
-use crate::points::{ENDED, PROCESS_NAME, STALLED, enabled_mutants};
-use quorate::sim::{FreeSpace, Hook, Mutant, Point};
+use quorate::sim::{Failpoint, FreeSpace, Hook, Mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// What happens to the replica that reaches a point.
+/// What happens to the replica that reaches a failpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// It is killed, and starts again with its directory.
@@ -23,11 +23,11 @@ pub enum Effect {
     Pause,
     /// It is cut off from all others.
     Isolate,
-    /// This other replica is cut off from all others, and gets no message sent after the point.
+    /// This other replica is cut off from all others, and gets no message sent after the failpoint.
     IsolateOther(HostId),
 }
 
-/// The armed points of a run. Clones share them.
+/// The armed failpoints of a run. Clones share them.
 #[derive(Clone)]
 pub struct Traps {
     net: Net,
@@ -38,7 +38,7 @@ pub struct Traps {
 
 #[derive(Default)]
 pub struct TrapState {
-    pub armed: Vec<(Point, Effect)>,
+    pub armed: Vec<(Failpoint, Effect)>,
     pub fired: BTreeMap<HostId, Effect>,
     pub dirs: BTreeMap<HostId, PathBuf>,
     /// The hosts on which a sync of the log hangs, and those whose disk reports no free space.
@@ -58,36 +58,36 @@ impl Traps {
         self.state.lock().unwrap()
     }
 
-    pub fn arm(&self, point: Point, effect: Effect) {
-        self.state().armed.push((point, effect));
+    pub fn arm(&self, failpoint: Failpoint, effect: Effect) {
+        self.state().armed.push((failpoint, effect));
     }
 }
 
 impl Hook for Traps {
-    fn point(&self, point: Point) {
+    fn failpoint(&self, failpoint: Failpoint) {
         // The loop is limited, because the end of a member skips these pauses.
-        for _ in 0..if point == Point::LogBeforeSync { 100 } else { 0 } {
+        for _ in 0..if failpoint == Failpoint::LogBeforeSync { 100 } else { 0 } {
             if !self.state().stalled.contains(&self.net.running()) {
                 break;
             }
             quorate::sim::stall(Duration::from_secs(1));
         }
-        if matches!(point, Point::LogBeforeSync | Point::FlushWritten) {
+        if matches!(failpoint, Failpoint::LogBeforeSync | Failpoint::FlushWritten) {
             let time = self.state().slow_disk.as_mut().map(|(delay, dice)| delay.draw(dice));
             time.into_iter().for_each(quorate::sim::stall);
         }
         let mut state = self.state();
-        let Some(index) = state.armed.iter().position(|it| it.0 == point) else { return };
+        let Some(index) = state.armed.iter().position(|it| it.0 == failpoint) else { return };
         let host = self.net.running();
         if state.fired.contains_key(&host) {
             return;
         }
         let (_, effect) = state.armed.remove(index);
         state.fired.insert(host, effect);
-        self.book.say(|| format!("h{host}: {effect:?} at {point:?}"));
+        self.book.say(|| format!("h{host}: {effect:?} at {failpoint:?}"));
         let is_killed = matches!(effect, Effect::Restart | Effect::Replace);
         let how = if is_killed { ENDED } else { STALLED };
-        *state.counts.entry(format!("{how}: {point:?}")).or_default() += 1;
+        *state.counts.entry(format!("{how}: {failpoint:?}")).or_default() += 1;
         if effect == Effect::Restart {
             copy_directory(&state.dirs[&host], &image_of(&state.dirs[&host]));
         }
@@ -115,7 +115,7 @@ impl Hook for Traps {
     }
 }
 
-/// The place of the copy that is made of `dir` at a point.
+/// The place of the copy that is made of `dir` at a failpoint.
 pub fn image_of(dir: &Path) -> PathBuf {
     dir.with_extension("image")
 }

@@ -53,7 +53,7 @@
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::logging::Awaited;
 use crate::mvcc::{Generations, LoadError, Store};
 use crate::raft::config::Timing;
@@ -407,15 +407,15 @@ impl StateRepair {
         raise_vote(log, at).await?;
         if mutant(Mutant::TrustedTooEarly) {
             self.generations.trust()?;
-            point(Point::RepairLogFits);
+            failpoint(Failpoint::RepairLogFits);
             loaded.become_current(&self.generations)?;
-            point(Point::RepairTrusted);
+            failpoint(Failpoint::RepairTrusted);
             return Ok(at);
         }
-        point(Point::RepairLogFits);
+        failpoint(Failpoint::RepairLogFits);
         loaded.become_current(&self.generations)?;
         self.generations.trust()?;
-        point(Point::RepairTrusted);
+        failpoint(Failpoint::RepairTrusted);
         Ok(at)
     }
 }

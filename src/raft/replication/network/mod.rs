@@ -26,7 +26,7 @@ use super::reversions::{FollowerLog, Reversions};
 use super::spare_connections::SpareConnections;
 use crate::codec::layout::Layout;
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Point, point};
+use crate::fault::{Failpoint, failpoint};
 use crate::logging::audible;
 use crate::mvcc::SnapshotReader;
 use crate::raft::config::Timing;
@@ -295,7 +295,7 @@ impl PeerConnection {
         let transmission = Duration::from_secs_f64(body.len() as f64 / SLOWEST);
         let timeout = (least * self.timeout_factor).min(least + transmission);
         let sent = Instant::now();
-        point(Point::PeerCall);
+        failpoint(Failpoint::PeerCall);
         let sent_bytes = body.len() as u64;
         let mut has_ended = self.state().have_calls_ended.subscribe();
         let called = async {
@@ -321,7 +321,7 @@ impl PeerConnection {
             Ok(_) if sent.elapsed() < timeout / 4 => (self.timeout_factor / 2).max(1),
             _ => self.timeout_factor,
         };
-        point(Point::PeerAnswered);
+        failpoint(Failpoint::PeerAnswered);
         self.network.refusals.note(self.target, &answer);
         self.network.connection_log.called(self.target, &self.peer, &answer);
         self.network.level.note(self.target, answer.is_ok().then(|| self.client.level()));
@@ -408,7 +408,7 @@ impl PeerConnection {
             self.network.reversions.check(&message)?;
             let at = snapshot.meta.last_log_id.as_ref().map(position);
             self.follow_address();
-            point(Point::SnapshotSend);
+            failpoint(Failpoint::SnapshotSend);
             let sending = self.state().sending.begin();
             let transfer = random();
             let begin = [transfer.to_bytes(), self.state().bytes_of_rows().to_bytes()].concat();
@@ -460,7 +460,7 @@ impl PeerConnection {
             // Close the view before the receiver validates the snapshot, because the view keeps
             // pages from being reused.
             drop(reader);
-            point(Point::SnapshotSent);
+            failpoint(Failpoint::SnapshotSent);
             let answer = self.end(vote).await?;
             if answer == vote {
                 self.network
@@ -509,7 +509,7 @@ impl PeerConnection {
         let message = Bytes::from([&offset.to_bytes()[..], chunk].concat());
         let begun = Instant::now();
         loop {
-            point(Point::SnapshotSendsChunk);
+            failpoint(Failpoint::SnapshotSendsChunk);
             let sent = self.client.call(method::SNAPSHOT_CHUNK, message.clone(), CHUNK_TIMEOUT);
             let error = match sent.await {
                 Ok(_) => return Ok(()),
@@ -530,7 +530,7 @@ impl PeerConnection {
     async fn received(&mut self, transfer: u64, until: Instant) -> Option<u64> {
         while Instant::now() < until {
             sleep(self.network.timing.heartbeat).await;
-            point(Point::SnapshotResumes);
+            failpoint(Failpoint::SnapshotResumes);
             let asked =
                 self.client.call(method::SNAPSHOT_RESUME, transfer.to_bytes(), CHUNK_TIMEOUT);
             match asked.await {

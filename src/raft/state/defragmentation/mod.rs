@@ -44,7 +44,7 @@ use super::draft::{Draft, DraftDirectory, Loaded};
 use super::flush_recorder::{DefragmentError, RecordedFlushes};
 use super::threads::{ApplyJob, DefragmentedTables, FlushJob, replying};
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{Flush, Generations, LoadError, SnapshotLoader, SnapshotReader, Store, View};
 use crate::raft::cadence::Cadence;
@@ -140,7 +140,7 @@ impl Copying {
                 true => DAMAGED,
                 false => ended(state, fault),
             })?;
-        point(Point::DefragmentCopies);
+        failpoint(Failpoint::DefragmentCopies);
         let Some(chunk) = chunk else { return Ok((self, 0)) };
         match self.draft.push(&chunk) {
             Ok(()) => Ok((self, chunk.len())),
@@ -161,12 +161,12 @@ fn ended(state: &State, fault: Fault) -> DefragmentError {
 fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, DefragmentError> {
     let Loaded { store, dir } = copy;
     state.check().map_err(|_| DefragmentError::Ended)?;
-    point(Point::DefragmentSwitches);
+    failpoint(Failpoint::DefragmentSwitches);
     while let Some((flush, _)) = state.flush_recorder.next()? {
         write_next(&flush, &store)?;
     }
     sync_copy(&store)?;
-    point(Point::DefragmentSynced);
+    failpoint(Failpoint::DefragmentSynced);
     // The comparison reads both files, so damage that it finds may be in the copy. `elsewhere` marks the fault as not
     // coming from the current tables, so that the member does not repair tables that may be intact.
     let is_same = store.has_state_of(source);
@@ -179,11 +179,11 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
     }
     let _mine = state.lock_for_change().map_err(|fault| ended(state, fault))?;
     let prepared = state.generations.prepare(&dir.path).map_err(DefragmentError::Disk)?;
-    point(Point::DefragmentAnnounced);
+    failpoint(Failpoint::DefragmentAnnounced);
     // Keep the copy's directory: even if `publish` fails, `CURRENT` may already name the copy.
     dir.keep();
     prepared.publish().map_err(|fault| ended(state, fault))?;
-    point(Point::DefragmentPublished);
+    failpoint(Failpoint::DefragmentPublished);
     Ok(store)
 }
 
@@ -312,12 +312,12 @@ impl State {
         self: &Arc<Self>,
         limits: &DefragmentLimits,
     ) -> Result<Defragmented, DefragmentError> {
-        point(Point::DefragmentBegins);
+        failpoint(Failpoint::DefragmentBegins);
         let (view, _recording) = self.begin_recording(limits.tuning.tail_bytes).await?;
         let source = view.store();
         let before = source.bytes().map_err(DefragmentError::Disk)?;
         let mut copy = Some(self.copy(view, &source, limits).await?);
-        point(Point::DefragmentCopied);
+        failpoint(Failpoint::DefragmentCopied);
         let defragmented = self.switch(&mut copy, source).await;
         drop_on_blocking_thread(copy).await;
         Ok(Defragmented { before, after: defragmented? })
@@ -338,7 +338,7 @@ impl State {
             if copy.store.map_bytes() < source.map_bytes() {
                 return Err(DefragmentError::NoAddressSpace);
             }
-            point(Point::DefragmentAsks);
+            failpoint(Failpoint::DefragmentAsks);
             let store = copy.store.clone();
             self.put_in_place(source, copy).await?;
             return store.bytes().map_err(DefragmentError::Disk);
@@ -462,7 +462,7 @@ impl State {
             // Flushes that are recorded during this pass are left for the next one.
             left = left.min(behind + 1) - 1;
             flushes += 1;
-            point(Point::DefragmentCatchesUp);
+            failpoint(Failpoint::DefragmentCatchesUp);
             let write = move || write_next(&flush, &loaded.store).map(|()| loaded);
             *copy = Some(on_blocking_thread(write).await?);
             self.check_copy(source)?;
@@ -494,7 +494,7 @@ impl State {
         // If this fails, the files take up space until the next start removes them.
         let removed = run_blocking(move || state.generations.remove_older()).await;
         match removed {
-            Ok(Ok(true)) => point(Point::DefragmentRemoved),
+            Ok(Ok(true)) => failpoint(Failpoint::DefragmentRemoved),
             Ok(Err(fault)) => {
                 let error = Error::from(fault);
                 tracing::warn!(%error, "the old file of the state was not removed");

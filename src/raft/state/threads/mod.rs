@@ -24,7 +24,7 @@ use super::flush_recorder::DefragmentError;
 use super::{QUEUE_UNITS, State};
 use crate::api::Applied;
 use crate::error::{Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::{DirectoryLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
@@ -390,18 +390,18 @@ impl Applier {
 
     fn try_apply(&mut self, state: &Arc<State>, batches: &mut [ApplyBatch]) -> Result<(), Fault> {
         self.core.charge(batches.iter().map(|batch| batch.bytes).sum());
-        point(Point::StateBegins);
+        failpoint(Failpoint::StateBegins);
         let entries = || batches.iter().flat_map(|batch| batch.entries.iter());
         let first = entries().next().map_or(0, |entry| entry.position.index);
         let mut batch = self.core.apply(entries())?;
-        point(Point::StateApplied);
+        failpoint(Failpoint::StateApplied);
         state.lessor.note(&batch.leases, batch.lease_time);
         state.journal.note(&batch);
         count_leases(&state.metrics, &batch.leases, &batch.outcomes);
         state.hash_checkpoints().note(&batch.checkpoints);
         state.show(self.core.state_version());
-        point(Point::StatePublished);
-        point(Point::WatchWake);
+        failpoint(Failpoint::StatePublished);
+        failpoint(Failpoint::WatchWake);
         state.watches.wake(batch.touched(), batch.revision);
         if !batch.policy_changes.is_empty() {
             batch.policy_changes.iter().for_each(crate::telemetry::audit::policy_changed);
@@ -416,7 +416,7 @@ impl Applier {
                 responder.send(batch.outcomes[(index - first) as usize].take());
             }
         });
-        point(Point::StateAnswered);
+        failpoint(Failpoint::StateAnswered);
         if batch.compacted.is_some() {
             self.waiting.push((Arc::clone(state), Box::new(|state| state.compaction.note())));
         }
@@ -441,7 +441,7 @@ impl Applier {
             flush.map(|it| FlushJob::Flush(Arc::clone(state), Box::new(it), self.generation));
         let runs = self.waiting.drain(..).map(|(state, run)| FlushJob::Run(state, run));
         let jobs: Vec<_> = flush.into_iter().chain(runs).collect();
-        point(Point::FlushFrozen);
+        failpoint(Failpoint::FlushFrozen);
         let (to, generation) = (Arc::clone(state), self.generation);
         let send = move |durable: Result<(), Fault>| match durable {
             // If the flush thread has ended, the jobs are dropped with their reply channels, and the waiting callers
@@ -467,7 +467,7 @@ impl Applier {
         }
         let old = self.core.flushed(recent);
         state.show(self.core.state_version());
-        point(Point::FlushPublished);
+        failpoint(Failpoint::FlushPublished);
         // Freeing a large memtable takes time, so the flush thread does it.
         let _ = state.send_to_disk(FlushJob::Run(Arc::clone(state), Box::new(|_| drop(old))));
         self.begin_switch(state);
@@ -541,7 +541,7 @@ impl Applier {
         let moved = result.and_then(|store| {
             let moved = self.core.move_to(store).and_then(|()| {
                 state.show(self.core.state_version());
-                point(Point::DefragmentVisible);
+                failpoint(Failpoint::DefragmentVisible);
                 // Wake the compaction task: the copy can contain history that was already removed from the old tables.
                 state.compaction.note();
                 state.measure()

@@ -29,7 +29,7 @@
 
 use crate::api::{Cursor, CursorId, CursorUpdate, Position, WatchRequest, WatchResponse};
 use crate::error::{Error, Fault, Reason};
-use crate::fault::{Mutant, Point, mutant, point};
+use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::mvcc::{Events, View};
 use crate::tuning::tuning;
 use crate::types::{KeyRange, Revision, limits};
@@ -323,7 +323,7 @@ impl WatchStreams {
         follow: WatchRequest,
         push: &mut (dyn FnMut(&WatchResponse) -> bool + Send),
     ) -> Result<WatchResponse, Error> {
-        point(Point::WatchFollow);
+        failpoint(Failpoint::WatchFollow);
         let deadline = Instant::now() + follow.wait.min(limits::CALL_TIMEOUT_MAX);
         let bytes_max = (follow.bytes_max as usize).clamp(1, ANSWER_BYTES_MAX);
         let Some((number, stream)) = self.stream(&follow) else {
@@ -358,7 +358,7 @@ impl WatchStreams {
             let has_news = self.told_stale.load(Ordering::Acquire) != self.watches.is_stale();
             let is_idle =
                 has_news || matches!(select(pin!(woken), timer.as_mut()).await, Either::Right(_));
-            point(Point::WatchWoken);
+            failpoint(Failpoint::WatchWoken);
             if is_idle {
                 let answer = self.answer(number, &stream, call, bytes_max, true)?;
                 return Ok(answer.unwrap_or(WatchResponse::UnknownStream));
@@ -478,7 +478,7 @@ impl WatchStreams {
         if reading.is_empty() && !idle {
             return Ok(None);
         }
-        point(Point::WatchHistory);
+        failpoint(Failpoint::WatchHistory);
         // Open the view after taking the cursors, so that no commit is missed: a commit that woke a cursor earlier is
         // in this view, and a later commit makes the cursor ready again.
         //
@@ -503,7 +503,7 @@ impl WatchStreams {
                 updates,
             }
         };
-        point(Point::WatchAnswer);
+        failpoint(Failpoint::WatchAnswer);
         if !ended.is_empty() {
             let mut ranges = self.watches.ranges();
             // A later call on another thread may have undone this answer, and so have restored a cursor.

@@ -25,7 +25,7 @@ pub(crate) struct Heard {
     pub(crate) events: BTreeMap<usize, Vec<SeenChanges>>,
     /// The lives (processes) that were killed.
     pub(crate) killed: BTreeSet<String>,
-    /// The armed points that fired, each with its action.
+    /// The armed failpoints that fired, each with its action.
     pub(crate) fired: Vec<(String, String)>,
 }
 

@@ -17,14 +17,14 @@ pub(super) const LIFE: &str = "QUORATE_TEST_LIFE";
 pub(super) const DATA: &str = "QUORATE_TEST_DATA";
 pub(super) const ADDRESSES: &str = "QUORATE_TEST_ADDRESSES";
 pub(super) const SNAPSHOT: &str = "QUORATE_TEST_SNAPSHOT";
-pub(super) const POINTS: &str = "QUORATE_TEST_POINTS";
+pub(super) const FAILPOINTS: &str = "QUORATE_TEST_FAILPOINTS";
 pub(super) const SHRINKS: &str = "QUORATE_TEST_SHRINKS";
 
 /// Not a test: this runs in the member's process. It does nothing unless its environment variables are set.
 #[test]
 fn member_process() {
     let Ok(member) = std::env::var(MEMBER) else { return };
-    super::points::arm(&told(POINTS), told(SHRINKS) == true.to_string());
+    super::failpoints::arm(&told(FAILPOINTS), told(SHRINKS) == true.to_string());
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(run(member.parse().unwrap()));

@@ -12,17 +12,17 @@
 //!       compact R    compact to revision R                          @act AT TOKEN LIFE, @lost TOKEN
 //!       leases       report the number of leases                    @event REVISION CHANGE,…
 //!       status       report the status                              @leases N, @status APPLIED REVISION HASH LEADS
-//!       shutdown     pause, then shut down                          @ready, @down, @fatal TEXT, @fired POINT HOW
+//!       shutdown     pause, then shut down                          @ready, @down, @fatal TEXT, @fired FAILPOINT HOW
 //!       limit N      allow N open files
 //!       take-descriptors, free-descriptors
 //! ```
 //!
 //! A stopped process keeps its connections open. Data that is sent to it is queued, and its clock keeps running.
 
+pub(crate) mod failpoints;
 mod heard;
 mod load;
 mod member;
-pub(crate) mod points;
 
 pub(crate) use heard::{Heard, SeenChanges, author};
 
@@ -115,11 +115,11 @@ impl Group {
         self.spawn_armed(member, "");
     }
 
-    /// The same, with armed points at which the member is killed or paused.
-    pub(crate) fn spawn_armed(&mut self, member: usize, points: &str) {
+    /// The same, with armed failpoints at which the member is killed or paused.
+    pub(crate) fn spawn_armed(&mut self, member: usize, failpoints: &str) {
         assert!(self.members[member].is_none(), "member {member} runs");
         self.lives += 1;
-        self.members[member] = Some(Process::spawn(self, member, points));
+        self.members[member] = Some(Process::spawn(self, member, failpoints));
     }
 
     /// Waits until a member is ready, then starts its work and its watch.
@@ -308,7 +308,7 @@ impl Drop for Group {
 }
 
 impl Process {
-    fn spawn(group: &Group, member: usize, points: &str) -> Self {
+    fn spawn(group: &Group, member: usize, failpoints: &str) -> Self {
         let life = group.lives.to_string();
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
@@ -318,7 +318,7 @@ impl Process {
             .env(member::DATA, group.data(member))
             .env(member::ADDRESSES, group.addresses.join(","))
             .env(member::SNAPSHOT, group.snapshot_every.to_string())
-            .env(member::POINTS, points)
+            .env(member::FAILPOINTS, failpoints)
             .env(member::SHRINKS, group.shrinks_early.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());

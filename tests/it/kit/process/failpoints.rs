@@ -1,7 +1,7 @@
-//! Kills or pauses this process at armed points of the code.
+//! Kills or pauses this process at armed failpoints.
 //!
-//! Each point is armed by a word of the environment, `POINT:PASSES:HOW`, and fires once, after that many passes. Only
-//! the thread that reaches the point is paused, for so many milliseconds; all others keep running.
+//! Each failpoint is armed by a word of the environment, `FAILPOINT:PASSES:HOW`, and fires once, after that many passes. Only
+//! the thread that reaches the failpoint is paused, for so many milliseconds; all others keep running.
 //!
 //! A group can also tell its members to defragment their files early, which otherwise happens after a month of writes.
 //!
@@ -9,7 +9,9 @@
 //! depend on timing or on a power loss are only found reliably by the simulation.
 
 use super::member::say;
-use quorate::sim::{DefragmentTuning, Hook, Mutant, Point, Tuning, install_hook, install_tuning};
+use quorate::sim::{
+    DefragmentTuning, Failpoint, Hook, Mutant, Tuning, install_hook, install_tuning,
+};
 use std::num::NonZeroU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -18,12 +20,12 @@ use std::time::Duration;
 pub(crate) const KILL: &str = "kill";
 
 struct Armed {
-    point: Point,
+    failpoint: Failpoint,
     passes: u32,
     how: String,
 }
 
-struct Points {
+struct Failpoints {
     armed: Mutex<Vec<Armed>>,
     mutants: Vec<Mutant>,
 }
@@ -42,9 +44,9 @@ const EARLY: DefragmentTuning = DefragmentTuning {
     ..Tuning::SHIPPED.defragmentation
 };
 
-/// Arms the points of this process. To reach them, the member flushes at each check and has small
+/// Arms the failpoints of this process. To reach them, the member flushes at each check and has small
 /// caches and short times, unlike in production. So it gets a hook and that tuning only if it has
-/// points or mutants, or if `make stress ONLY=crash` has set `HOOK`.
+/// failpoints or mutants, or if `make stress ONLY=crash` has set `HOOK`.
 pub(super) fn arm(words: &str, shrinks_early: bool) {
     let is_set = |name| std::env::var_os(name).is_some();
     if words.is_empty() && !is_set("MUTANTS") && !is_set("HOOK") {
@@ -52,13 +54,13 @@ pub(super) fn arm(words: &str, shrinks_early: bool) {
     }
     let armed = words.split(',').filter(|word| !word.is_empty()).map(|word| {
         let parts: Vec<&str> = word.split(':').collect();
-        let point = Point::named(parts[0]).expect("a point of that name");
-        Armed { point, passes: parts[1].parse().unwrap(), how: parts[2].to_owned() }
+        let failpoint = Failpoint::named(parts[0]).expect("a failpoint of that name");
+        Armed { failpoint, passes: parts[1].parse().unwrap(), how: parts[2].to_owned() }
     });
     let mutants = std::env::var("MUTANTS").unwrap_or_default();
     let mutants = mutants.split(',').filter(|name| !name.is_empty());
     let mutants = mutants.map(|name| Mutant::named(name).expect("a mutant of that name")).collect();
-    install_hook(Points { armed: Mutex::new(armed.collect()), mutants });
+    install_hook(Failpoints { armed: Mutex::new(armed.collect()), mutants });
     let mut tuning = Tuning::SHORT_RUNS;
     if shrinks_early {
         tuning.defragmentation = EARLY;
@@ -66,11 +68,11 @@ pub(super) fn arm(words: &str, shrinks_early: bool) {
     install_tuning(tuning);
 }
 
-impl Points {
-    /// The action for this pass of the point, if it fires now.
-    fn pass(&self, point: Point) -> Option<String> {
+impl Failpoints {
+    /// The action for this pass of the failpoint, if it fires now.
+    fn pass(&self, failpoint: Failpoint) -> Option<String> {
         let mut armed = self.armed.lock().unwrap_or_else(PoisonError::into_inner);
-        let index = armed.iter().position(|armed| armed.point == point)?;
+        let index = armed.iter().position(|armed| armed.failpoint == failpoint)?;
         if armed[index].passes > 0 {
             armed[index].passes -= 1;
             return None;
@@ -79,10 +81,10 @@ impl Points {
     }
 }
 
-impl Hook for Points {
-    fn point(&self, point: Point) {
-        let Some(how) = self.pass(point) else { return };
-        say(&format!("fired {point:?} {how}"));
+impl Hook for Failpoints {
+    fn failpoint(&self, failpoint: Failpoint) {
+        let Some(how) = self.pass(failpoint) else { return };
+        say(&format!("fired {failpoint:?} {how}"));
         if how == KILL {
             signal_hook::low_level::raise(libc::SIGKILL).unwrap();
         }

@@ -1,6 +1,6 @@
-//! Faults at named points of the code, and the mutants that are enabled.
+//! Faults at failpoints, and the mutants that are enabled.
 //!
-//! An armed point fires when the first member reaches it. If it is a power loss, the disk of that member keeps its
+//! An armed failpoint fires when the first member reaches it. If it is a power loss, the disk of that member keeps its
 //! contents of that moment. The member still runs until the end of the step, but nothing that it writes or sends in
 //! that time counts.
 
@@ -9,13 +9,13 @@ use crate::dice::Dice;
 use crate::disk;
 use crate::group::{Setup, dir};
 use crate::net::{CLIENT_HOSTS, HostId, Net, SIMULATION};
-use quorate::sim::{FreeSpace, Hook, Mutant, Point};
+use quorate::sim::{Failpoint, FreeSpace, Hook, Mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// What happens to the member that reaches a point.
+/// What happens to the member that reaches a failpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Happens {
     PowerLoss,
@@ -25,9 +25,9 @@ pub enum Happens {
     Stall,
 }
 
-/// The points of a run. Clones share them.
+/// The failpoints of a run. Clones share them.
 #[derive(Clone)]
-pub struct Points(Arc<Inner>);
+pub struct Failpoints(Arc<Inner>);
 
 struct Inner {
     net: Net,
@@ -41,35 +41,35 @@ struct State {
     dice: Dice,
     armed: Vec<Armed>,
     happened: BTreeMap<usize, Happens>,
-    passed: BTreeMap<Point, u64>,
-    fired: BTreeMap<(Point, &'static str), u64>,
+    passed: BTreeMap<Failpoint, u64>,
+    fired: BTreeMap<(Failpoint, &'static str), u64>,
     /// Members that report a wrong state hash.
     differing: BTreeSet<usize>,
 }
 
 struct Armed {
-    point: Point,
+    failpoint: Failpoint,
     happens: Happens,
     skip: u64,
 }
 
-/// How the counts of a run name what happened at a point.
+/// How the counts of a run name what happened at a failpoint.
 pub const ENDED: &str = "ended at";
 pub const STALLED: &str = "stood still at";
 
 /// The name of each simulated process. The real one has the host and the process id, which differ between runs.
 pub const PROCESS_NAME: &str = "host:1";
 
-/// The largest number of armed points. A new one replaces the oldest.
+/// The largest number of armed failpoints. A new one replaces the oldest.
 const ARMED_MAX: usize = 8;
 
-/// One of this many times, the thread at a point is paused, so that others run first.
+/// One of this many times, the thread at a failpoint is paused, so that others run first.
 const PREEMPTED: u64 = 100;
-/// The same at points between two steps that other threads could interrupt.
+/// The same at failpoints between two steps that other threads could interrupt.
 const BETWEEN_PREEMPTED: u64 = 8;
 
-impl Points {
-    /// Points for members with directories in `root`. The variable `MUTANTS` names the mutants to enable.
+impl Failpoints {
+    /// Failpoints for members with directories in `root`. The variable `MUTANTS` names the mutants to enable.
     pub fn new(dice: Dice, net: Net, book: Book, root: &Path, setup: &Setup) -> Self {
         let dirs = (0..setup.members).map(|index| dir(root, index)).collect();
         let mutants = enabled_mutants();
@@ -88,13 +88,13 @@ impl Points {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Arms a point. It fires after `skip` passes.
-    pub fn arm(&self, point: Point, happens: Happens, skip: u64) {
+    /// Arms a failpoint. It fires after `skip` passes.
+    pub fn arm(&self, failpoint: Failpoint, happens: Happens, skip: u64) {
         let mut state = self.state();
         if state.armed.len() >= ARMED_MAX {
             state.armed.remove(0);
         }
-        state.armed.push(Armed { point, happens, skip });
+        state.armed.push(Armed { failpoint, happens, skip });
     }
 
     /// Sets whether a member reports a wrong state hash.
@@ -117,11 +117,12 @@ impl Points {
 
     pub fn counts(&self) -> impl Iterator<Item = (String, u64)> + use<> {
         let state = self.state();
-        let passed = Point::ALL.iter().map(|point| {
-            (format!("passed: {point:?}"), state.passed.get(point).copied().unwrap_or(0))
+        let passed = Failpoint::ALL.iter().map(|failpoint| {
+            (format!("passed: {failpoint:?}"), state.passed.get(failpoint).copied().unwrap_or(0))
         });
         let fired = state.fired.iter();
-        let fired = fired.map(|((point, how), count)| (format!("{how}: {point:?}"), *count));
+        let fired =
+            fired.map(|((failpoint, how), count)| (format!("{how}: {failpoint:?}"), *count));
         passed.chain(fired).collect::<Vec<_>>().into_iter()
     }
 }
@@ -133,34 +134,36 @@ pub fn enabled_mutants() -> Vec<Mutant> {
     names.map(|name| Mutant::named(name).expect("a mutant of that name")).collect()
 }
 
-/// Pauses the thread that is at a point, so that others run first.
-fn preempt(point: Point, how_long: Duration) {
-    match point {
-        Point::ViewBegins => quorate::sim::give_way(),
+/// Pauses the thread that is at a failpoint, so that others run first.
+fn preempt(failpoint: Failpoint, how_long: Duration) {
+    match failpoint {
+        Failpoint::ViewBegins => quorate::sim::give_way(),
         // The thread of the simulation must not wait for others, because they cannot continue without it.
         _ => quorate::sim::stall(how_long),
     }
 }
 
-impl Hook for Points {
-    fn point(&self, point: Point) {
+impl Hook for Failpoints {
+    fn failpoint(&self, failpoint: Failpoint) {
         let host: HostId = self.0.net.running();
         if host == SIMULATION || host >= CLIENT_HOSTS {
             return;
         }
         let member = usize::from(host) - 1;
         let mut state = self.state();
-        *state.passed.entry(point).or_default() += 1;
+        *state.passed.entry(failpoint).or_default() += 1;
         if state.happened.contains_key(&member) {
             return;
         }
         let (is_preempted, for_millis) = (state.dice.roll(PREEMPTED) == 0, state.dice.within(1, 3));
-        let is_between = matches!(point, Point::ViewBegins | Point::StateBeforePublish);
+        let is_between = matches!(failpoint, Failpoint::ViewBegins | Failpoint::StateBeforePublish);
         if is_preempted || (is_between && state.dice.roll(BETWEEN_PREEMPTED) == 0) {
             drop(state);
-            return preempt(point, Duration::from_millis(for_millis));
+            return preempt(failpoint, Duration::from_millis(for_millis));
         }
-        let Some(index) = state.armed.iter().position(|armed| armed.point == point) else { return };
+        let Some(index) = state.armed.iter().position(|armed| armed.failpoint == failpoint) else {
+            return;
+        };
         if state.armed[index].skip > 0 {
             state.armed[index].skip -= 1;
             return;
@@ -168,9 +171,9 @@ impl Hook for Points {
         let happens = state.armed.remove(index).happens;
         state.happened.insert(member, happens);
         let how = if happens == Happens::Stall { STALLED } else { ENDED };
-        *state.fired.entry((point, how)).or_default() += 1;
+        *state.fired.entry((failpoint, how)).or_default() += 1;
         drop(state);
-        self.0.book.say(|| format!("m{member} {happens:?} at {point:?}"));
+        self.0.book.say(|| format!("m{member} {happens:?} at {failpoint:?}"));
         match happens {
             Happens::Stall => return,
             Happens::PowerLoss => disk::lose_power(&self.0.dirs[member]),

@@ -1,21 +1,21 @@
-//! Every named point of the code, in real processes: at each point one member is paused once, and one is killed once.
+//! Every failpoint, in real processes: at each, one member is paused once, and one is killed once.
 //!
 //! ```text
-//! points left ── some of them, each with a number of passes ──▶ member ── reaches one ──▶ @fired ──▶ killed, or paused
-//!      ▲                                                          │
-//!      └──── points that did not fire ◀── restarts with others ───┴── brought into rare situations
+//! failpoints left ── some, each with a number of passes ──▶ member ── reaches one ──▶ @fired ──▶ killed, or paused
+//!      ▲                                                       │
+//!      └── those that did not fire ◀── restarts with others ───┴── brought into rare situations
 //! ```
 //!
-//! Most points are reached all the time. For the others, each round creates the situations that lead to them: a member
+//! Most failpoints are reached all the time. For the others, each round creates the situations that lead to them: a member
 //! misses so much of the log that it needs a snapshot, or the transfer of that snapshot times out; a leader writes
 //! entries that no other member gets; the leadership is moved; leases expire; history is compacted, and files are defragmented; the state of a
-//! member is damaged and marked as untrusted. The test fails if a point did not fire in both ways.
+//! member is damaged and marked as untrusted. The test fails if a failpoint did not fire in both ways.
 
 use super::check::check;
-use crate::kit::process::points::KILL;
+use crate::kit::process::failpoints::KILL;
 use crate::kit::process::{Group, TTL};
 use crate::kit::{Dice, PATIENCE, damage};
-use quorate::sim::Point;
+use quorate::sim::Failpoint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt;
 use std::thread::sleep;
@@ -23,37 +23,37 @@ use std::time::{Duration, Instant};
 
 /// Small enough that a member soon needs a snapshot, but not after each restart.
 const SNAPSHOT_EVERY: u64 = 200;
-/// The number of points that are armed in a member at once.
+/// The number of failpoints that are armed in a member at once.
 const DEALT: usize = 12;
 /// These are only reached when a group is founded, so each member is first started with one of them.
-const BOOTSTRAP_POINTS: [Point; 3] =
-    [Point::LogWritesRecord, Point::MvccMembership, Point::StartFounded];
-/// Only the first leader of a group reaches this one, once. So it has a group of its own, in which no other point fires
+const BOOTSTRAP_FAILPOINTS: [Failpoint; 3] =
+    [Failpoint::LogWritesRecord, Failpoint::MvccMembership, Failpoint::StartFounded];
+/// Only the first leader of a group reaches this one, once. So it has a group of its own, in which no other failpoint fires
 /// first.
-const LEADER_POINT: Point = Point::LevelRaised;
-/// Only replicas and the tools for their anchor reach these points, and this test runs neither.
-const OF_REPLICAS: [Point; 14] = [
-    Point::FoundingReserved,
-    Point::FoundingChecked,
-    Point::FoundingStored,
-    Point::AutopilotSteps,
-    Point::RefoundingRetired,
-    Point::RestoreRenumbered,
-    Point::PermitConfirmed,
-    Point::SavedStateStored,
-    Point::SaveRecorded,
-    Point::ClaimPrepared,
-    Point::ClaimWritten,
-    Point::ClosingStored,
-    Point::ClosingRetired,
-    Point::RecordBlocked,
+const LEADER_FAILPOINT: Failpoint = Failpoint::LevelRaised;
+/// Only replicas and the tools for their anchor reach these failpoints, and this test runs neither.
+const OF_REPLICAS: [Failpoint; 14] = [
+    Failpoint::FoundingReserved,
+    Failpoint::FoundingChecked,
+    Failpoint::FoundingStored,
+    Failpoint::AutopilotSteps,
+    Failpoint::RefoundingRetired,
+    Failpoint::RestoreRenumbered,
+    Failpoint::PermitConfirmed,
+    Failpoint::SavedStateStored,
+    Failpoint::SaveRecorded,
+    Failpoint::ClaimPrepared,
+    Failpoint::ClaimWritten,
+    Failpoint::ClosingStored,
+    Failpoint::ClosingRetired,
+    Failpoint::RecordBlocked,
 ];
-/// The number of rounds after which a point counts as never reached.
+/// The number of rounds after which a failpoint counts as never reached.
 const ROUNDS: usize = 12;
 /// Longer than the sender of a snapshot waits for the reply to a chunk, in milliseconds.
 const LONG_PAUSE: &str = "11000";
 
-/// What happens when a member reaches an armed point.
+/// What happens when a member reaches an armed failpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Stop,
@@ -62,34 +62,34 @@ enum Action {
 
 #[test]
 #[ignore = "it takes minutes: `make stress ONLY=crash` runs it"]
-fn pausing_or_killing_a_member_at_each_fault_injection_point_loses_no_data() {
-    let all_points = |action| {
+fn pausing_or_killing_a_member_at_each_failpoint_loses_no_data() {
+    let all_failpoints = |action| {
         let mut fired = Run::of(action).finish();
         fired.extend(Run::of(action).found_and_lead());
         fired
     };
-    let [stopped, killed] = [Action::Stop, Action::Kill].map(all_points);
+    let [stopped, killed] = [Action::Stop, Action::Kill].map(all_failpoints);
     let mut never = Vec::new();
-    println!("{:<24} {:>10} {:>10}", "point", "stopped at", "killed at");
-    for point in Point::ALL.iter().filter(|point| !OF_REPLICAS.contains(point)) {
-        let count = |fired: &BTreeMap<Point, u64>| fired.get(point).copied().unwrap_or(0);
+    println!("{:<24} {:>10} {:>10}", "failpoint", "stopped at", "killed at");
+    for failpoint in Failpoint::ALL.iter().filter(|failpoint| !OF_REPLICAS.contains(failpoint)) {
+        let count = |fired: &BTreeMap<Failpoint, u64>| fired.get(failpoint).copied().unwrap_or(0);
         let (stops, kills) = (count(&stopped), count(&killed));
-        println!("{:<24} {stops:>10} {kills:>10}", format!("{point:?}"));
+        println!("{:<24} {stops:>10} {kills:>10}", format!("{failpoint:?}"));
         if stops == 0 || kills == 0 {
-            never.push(*point);
+            never.push(*failpoint);
         }
     }
-    assert_eq!(never, [], "points that did not fire in both ways");
+    assert_eq!(never, [], "failpoints that did not fire in both ways");
 }
 
 struct Run {
     group: Group,
     action: Action,
     dice: Dice,
-    left: BTreeSet<Point>,
-    /// How often a point was armed. If it did not fire before, it is rare, and fires the next time it is reached.
-    dealt: BTreeMap<Point, u32>,
-    fired: BTreeMap<Point, u64>,
+    left: BTreeSet<Failpoint>,
+    /// How often a failpoint was armed. If it did not fire before, it is rare, and fires the next time it is reached.
+    dealt: BTreeMap<Failpoint, u32>,
+    fired: BTreeMap<Failpoint, u64>,
     /// How often the receiver of a snapshot has paused for [`LONG_PAUSE`].
     long_pauses: u64,
     /// If set, members that become ready do not begin to write.
@@ -119,28 +119,30 @@ impl Run {
         let mut group = Group::new(3);
         group.snapshot_every = SNAPSHOT_EVERY;
         group.shrinks_early = true;
-        let is_dealt = |point: &Point| *point != LEADER_POINT && !OF_REPLICAS.contains(point);
-        let left = Point::ALL.iter().copied().filter(is_dealt).collect();
+        let is_dealt = |failpoint: &Failpoint| {
+            *failpoint != LEADER_FAILPOINT && !OF_REPLICAS.contains(failpoint)
+        };
+        let left = Failpoint::ALL.iter().copied().filter(is_dealt).collect();
         let member = Member::starting();
         let (dealt, fired, members) = (BTreeMap::new(), BTreeMap::new(), [member; 3]);
         Self { group, action, dice, left, dealt, fired, long_pauses: 0, holds_work: false, members }
     }
 
-    /// Founds a group whose first leader reaches [`LEADER_POINT`]. Returns how often that happened.
-    fn found_and_lead(mut self) -> BTreeMap<Point, u64> {
+    /// Founds a group whose first leader reaches [`LEADER_FAILPOINT`]. Returns how often that happened.
+    fn found_and_lead(mut self) -> BTreeMap<Failpoint, u64> {
         self.left.clear();
-        (0..3).for_each(|member| self.start(member, &[LEADER_POINT]));
-        self.until("the leader of a new group reaches its point", |run| {
-            run.fired.contains_key(&LEADER_POINT).then_some(())
+        (0..3).for_each(|member| self.start(member, &[LEADER_FAILPOINT]));
+        self.until("the leader of a new group reaches its failpoint", |run| {
+            run.fired.contains_key(&LEADER_FAILPOINT).then_some(())
         });
         let fired = self.end();
-        fired.into_iter().filter(|(point, _)| *point == LEADER_POINT).collect()
+        fired.into_iter().filter(|(failpoint, _)| *failpoint == LEADER_FAILPOINT).collect()
     }
 
-    /// Runs rounds until all points have fired. Returns how often each one did.
-    fn finish(mut self) -> BTreeMap<Point, u64> {
-        for (member, point) in BOOTSTRAP_POINTS.into_iter().enumerate() {
-            self.start(member, &[point]);
+    /// Runs rounds until all failpoints have fired. Returns how often each one did.
+    fn finish(mut self) -> BTreeMap<Failpoint, u64> {
+        for (member, failpoint) in BOOTSTRAP_FAILPOINTS.into_iter().enumerate() {
+            self.start(member, &[failpoint]);
         }
         self.until("the group is founded", |run| {
             run.members.iter().all(|it| it.is_working).then_some(())
@@ -149,7 +151,7 @@ impl Run {
             self.create_rare_situations();
             let names = if self.left.len() > DEALT { "" } else { &format!(": {:?}", self.left) };
             println!(
-                "{:?}, round {round}: {} points are left{names}",
+                "{:?}, round {round}: {} failpoints are left{names}",
                 self.action,
                 self.left.len()
             );
@@ -160,7 +162,7 @@ impl Run {
         self.end()
     }
 
-    /// Creates all situations that lead to rare points.
+    /// Creates all situations that lead to rare failpoints.
     fn create_rare_situations(&mut self) {
         self.change_leader();
         self.move_leader();
@@ -185,7 +187,9 @@ impl Run {
 
     /// Has each member ask for the leadership in turn, so that each begins a hand-over and receives one.
     fn move_leader(&mut self) {
-        if [Point::HandOverBegins, Point::HandOverArrives].iter().all(|it| !self.left.contains(it))
+        if [Failpoint::HandOverBegins, Failpoint::HandOverArrives]
+            .iter()
+            .all(|it| !self.left.contains(it))
         {
             return;
         }
@@ -235,14 +239,16 @@ impl Run {
 
     /// Pauses a member while it receives a snapshot, so that the sender times out, and asks how much has arrived.
     fn interrupt_snapshot(&mut self, member: usize) {
-        if [Point::SnapshotResumes, Point::SnapshotResumed].iter().all(|it| !self.left.contains(it))
+        if [Failpoint::SnapshotResumes, Failpoint::SnapshotResumed]
+            .iter()
+            .all(|it| !self.left.contains(it))
         {
             return;
         }
         self.take_down(member);
         self.wait_for_writes(usize::try_from(SNAPSHOT_EVERY).unwrap() * 3);
-        let (before, asked) = (self.long_pauses, self.arm(Point::SnapshotResumed));
-        self.start_armed(member, &format!("{:?}:0:{LONG_PAUSE},{asked}", Point::SnapshotChunk));
+        let (before, asked) = (self.long_pauses, self.arm(Failpoint::SnapshotResumed));
+        self.start_armed(member, &format!("{:?}:0:{LONG_PAUSE},{asked}", Failpoint::SnapshotChunk));
         // On a busy machine the log may not be purged yet. Then the member needs no snapshot.
         self.until("a snapshot comes", |run| {
             (run.long_pauses > before || run.members[member].is_ready).then_some(())
@@ -322,34 +328,34 @@ impl Run {
                     self.group.work(member);
                 }
             } else if !it.stays_down {
-                let points = self.choose_points();
-                self.start(member, &points);
+                let failpoints = self.choose_failpoints();
+                self.start(member, &failpoints);
             }
         }
     }
 
-    /// Records which points have fired.
+    /// Records which failpoints have fired.
     fn record_fired(&mut self) {
-        for (point, action) in self.group.heard.lock().unwrap().fired.drain(..) {
-            let point = Point::named(&point).unwrap();
+        for (failpoint, action) in self.group.heard.lock().unwrap().fired.drain(..) {
+            let failpoint = Failpoint::named(&failpoint).unwrap();
             self.long_pauses += u64::from(action == LONG_PAUSE);
             if (action == KILL) == (self.action == Action::Kill) {
-                self.left.remove(&point);
-                *self.fired.entry(point).or_default() += 1;
+                self.left.remove(&failpoint);
+                *self.fired.entry(failpoint).or_default() += 1;
             }
         }
     }
 
-    fn choose_points(&mut self) -> Vec<Point> {
-        let mut left: Vec<Point> = self.left.iter().copied().collect();
+    fn choose_failpoints(&mut self) -> Vec<Failpoint> {
+        let mut left: Vec<Failpoint> = self.left.iter().copied().collect();
         while left.len() > DEALT {
             left.swap_remove(self.dice.roll(left.len()));
         }
         left
     }
 
-    fn start(&mut self, member: usize, points: &[Point]) {
-        let armed: Vec<String> = points.iter().map(|point| self.arm(*point)).collect();
+    fn start(&mut self, member: usize, failpoints: &[Failpoint]) {
+        let armed: Vec<String> = failpoints.iter().map(|failpoint| self.arm(*failpoint)).collect();
         self.start_armed(member, &armed.join(","));
     }
 
@@ -358,11 +364,11 @@ impl Run {
         self.members[member] = Member::starting();
     }
 
-    fn arm(&mut self, point: Point) -> String {
-        let dealt = self.dealt.entry(point).or_default();
+    fn arm(&mut self, failpoint: Failpoint) -> String {
+        let dealt = self.dealt.entry(failpoint).or_default();
         let passes = match *dealt {
-            _ if BOOTSTRAP_POINTS.contains(&point) => 0,
-            _ if point == LEADER_POINT => 0,
+            _ if BOOTSTRAP_FAILPOINTS.contains(&failpoint) => 0,
+            _ if failpoint == LEADER_FAILPOINT => 0,
             0 => self.dice.roll(30),
             1 => self.dice.roll(4),
             _ => 0,
@@ -373,11 +379,11 @@ impl Run {
             // Shorter than any timeout; a few heartbeats; longer than the election timeout.
             Action::Stop => ["20", "200", "1200"][self.dice.roll(8).saturating_sub(5)],
         };
-        format!("{point:?}:{passes}:{action}")
+        format!("{failpoint:?}:{passes}:{action}")
     }
 
-    /// Restarts all members without points, and checks the history.
-    fn end(mut self) -> BTreeMap<Point, u64> {
+    /// Restarts all members without failpoints, and checks the history.
+    fn end(mut self) -> BTreeMap<Failpoint, u64> {
         self.left.clear();
         for member in 0..3 {
             self.take_down(member);

@@ -65,7 +65,7 @@ pub(crate) async fn refound(
         survey.rows.iter().filter(|row| row.answer.is_ok()).map(|row| row.address.clone());
     let addresses: BTreeSet<_> = survivors.chain(connection.endpoints()?).collect();
     let builder = connection.builder()?;
-    let waits = addresses.iter().map(|address| Box::pin(successor(&builder, address, old)));
+    let waits = addresses.iter().map(|address| Box::pin(recovered_group(&builder, address, old)));
     let found = timeout(args.wait, select_ok(waits)).await;
     drop(spinner);
     let Ok(found) = found else {
@@ -85,7 +85,11 @@ pub(crate) async fn refound(
 }
 
 /// Waits until a working group other than `old` answers at the address.
-async fn successor(builder: &ClientBuilder, address: &str, old: u128) -> Result<Status, Failure> {
+async fn recovered_group(
+    builder: &ClientBuilder,
+    address: &str,
+    old: u128,
+) -> Result<Status, Failure> {
     loop {
         match survey::ask(builder.clone(), address).await {
             Ok(it) if it.status.group != old && confirm_majority(&it.client).await.is_ok() => {

@@ -269,8 +269,8 @@ impl Presence {
 
 impl GroupOrigin {
     /// The id for a group that replaces this one. It keeps the lower half of the id, by which a member that has missed
-    /// the refounding recognizes the successor.
-    pub(crate) fn successor_id(self, random: u64) -> u128 {
+    /// the refounding recognizes the recovered group.
+    pub(crate) fn recovered_group_id(self, random: u64) -> u128 {
         u128::from(random) << 64 | u128::from(self.id as u64)
     }
 
@@ -409,8 +409,8 @@ mod tests {
     #[test]
     fn only_a_later_descendant_replaces_a_group() {
         let first = GroupOrigin { id: 7 << 64 | 9, revision: 100 };
-        let second = GroupOrigin { id: first.successor_id(1), revision: 200 };
-        let third = GroupOrigin { id: second.successor_id(2), revision: 300 };
+        let second = GroupOrigin { id: first.recovered_group_id(1), revision: 200 };
+        let third = GroupOrigin { id: second.recovered_group_id(2), revision: 300 };
         assert!(second.replaces(first) && third.replaces(first) && third.replaces(second));
         assert!(!first.replaces(second) && !first.replaces(first));
         assert!(!GroupOrigin { id: 7 << 64 | 8, revision: 400 }.replaces(first));

@@ -443,7 +443,7 @@ pub enum Reason {
     },
     /// With this write, the group's data would exceed the [limit](crate::admin::AnchorUsage) of its anchor.
     TooLargeToSave,
-    /// A successor has replaced the group between a write and the request to
+    /// A recovered group has replaced this one between a write and the request to
     /// [save](crate::Client::saved) it. Read whether the write is still there.
     GroupReplaced,
     /// The change is in force, but the group's [anchor](crate::_docs::anchor) does not have it. The

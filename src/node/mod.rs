@@ -419,7 +419,7 @@ impl RunningNode {
         Box::pin(async move {
             let Self { member, server, handler, lock, session_tasks } = self;
             // Without a leader, no write or hand-over can succeed. A replica waits for neither,
-            // because it has to found a successor group before its sessions end.
+            // because it has to found a recovered group before its sessions end.
             let deployment = member.context.deployment.as_ref();
             let is_leaderless = deployment.is_some_and(|deployment| deployment.is_leaderless());
             match is_leaderless {

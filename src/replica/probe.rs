@@ -222,7 +222,7 @@ impl Probe {
     }
 
     /// A group that has a member, and that a refounding has made from `group`.
-    pub(super) fn successor_of(&self, group: GroupOrigin) -> Option<GroupOrigin> {
+    pub(super) fn recovered_group_of(&self, group: GroupOrigin) -> Option<GroupOrigin> {
         let members = self.nodes().filter(|node| node.member.is_some());
         members.filter_map(|node| node.group).find(|its| its.replaces(group))
     }

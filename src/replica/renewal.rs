@@ -214,7 +214,7 @@ impl<'a> RecordTask<'a> {
         Ok(true)
     }
 
-    /// Rule 17: while the group had no permit, one of its replicas may have founded a successor on
+    /// Rule 17: while the group had no permit, one of its replicas may have founded a recovered group on
     /// a promoted standby. The old primary's record would not show that.
     async fn compare_timelines(
         &self,
@@ -258,7 +258,7 @@ impl<'a> RecordTask<'a> {
         tracing::error!(
             group = self.roster.name,
             "the data directory is older than the anchor's record, as after a restore of its \
-             volume: a successor group with all saved writes begins after one permit"
+             volume: a recovered group with all saved writes begins after one permit"
         );
         self.anchor.rules().missing_data = Some(missing_data);
         self.roster.prompted.notify_one();

@@ -18,7 +18,7 @@ class Goal:
 GOALS = [
     Goal(7, True, "long-outage+replicas3+permit300", unready=0, lacks_store=True),
     Goal(10, True, "canaries+replicas1", unready=0),
-    # The work may not end at all. Its writes pause until the leader has founded a successor group.
+    # The work may not end at all. Its writes pause until the leader has founded a recovered group.
     Goal(5, True, "lose-standby", unready=0),
     # The pods of these two wait for their next restart, or for the operator.
     Goal(10, False, "bad-value", unready=150, permits=1),

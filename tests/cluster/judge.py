@@ -120,7 +120,7 @@ def timing(steps, applied, now):
 def missed_steps(steps, terms):
     """The latest possible times of the steps that the observer has missed within a term.
 
-    Its watch has to start again when a successor replaces the group, while the leader counts on.
+    Its watch has to start again when a recovered group replaces the old one, while the leader counts on.
     The counter's value shows how many steps the leader has made in that time.
     """
     ordered = in_order(steps)
@@ -135,16 +135,16 @@ def missed_steps(steps, terms):
 def recovery(steps, terms, lives, event, has_victims=True):
     """The longest time after `event` in which a process has run, and no leader has worked.
 
-    `lives` has only the processes that the event has spared. If a successor has replaced the group
+    `lives` has only the processes that the event has spared. If a recovered group has replaced the group
     of the victims, the time counts from the event, although they may count on for a while.
     """
     moments = [it.at for it in steps] + [it.began for it in terms] + [*missed_steps(steps, terms)]
     gaps = list(pairwise([event, *sorted(it for it in moments if it > event)]))
-    successors = [it.began for it in terms_of_groups(steps) if it.began > event]
-    if successors and has_victims:
+    recoveries = [it.began for it in terms_of_groups(steps) if it.began > event]
+    if recoveries and has_victims:
         # The observer can miss the first steps of a term.
-        begins = [it.began for it in terms if max(event, successors[0] - 5) < it.began]
-        gaps.append((event, min([successors[0], *begins])))
+        begins = [it.began for it in terms if max(event, recoveries[0] - 5) < it.began]
+        gaps.append((event, min([recoveries[0], *begins])))
 
     def waited(early, late):
         starts = [it.began for it in lives if it.began <= late <= it.ended + 1]

@@ -52,7 +52,7 @@ async fn solo_data_moves_into_an_empty_anchor_and_is_set_aside_beside_a_used_one
         assert_eq!(setting(replica.client()).await, "first");
         replica.shutdown().await.unwrap();
     }
-    // Retired directories are deleted after three successors, and a foreign one is not.
+    // Retired directories are deleted after three recoveries, and a foreign one is not.
     for _ in 0..4 {
         anchored(&anchor, &data).await.shutdown().await.unwrap();
     }

@@ -95,7 +95,7 @@ async fn silent_clients_do_not_delay_the_survivor_of_two_replicas() {
 }
 
 #[tokio::test]
-async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
+async fn recipes_go_on_in_a_recovered_group_although_the_lost_one_was_ahead_of_it() {
     let anchor = MemoryAnchor::default();
     let group = start(3, &anchor).await.unwrap();
     let outside = group.add_client().await.unwrap();
@@ -152,7 +152,7 @@ async fn recipes_go_on_in_the_successor_of_a_group_that_was_ahead_of_it() {
     check.await;
 }
 
-/// Kills two of three replicas, ends all faults, and gives `survivor` time to found a successor.
+/// Kills two of three replicas, ends all faults, and gives `survivor` time to found a recovered group.
 async fn outlive(group: &Group, anchor: &MemoryAnchor, survivor: usize) {
     group.kill((survivor + 1) % 3).await;
     group.kill((survivor + 2) % 3).await;
@@ -169,7 +169,7 @@ async fn an_uncommitted_write_of_a_deposed_leader_does_not_take_the_revision_of_
     let mirror = group.on(outside, async |it| it.map::<u32>("").mirror().await).await.unwrap();
     let mirrored = || mirror.get("limit").unwrap().map(|limit| *limit);
     group.run_for(SECOND * 5).await;
-    // The successor would otherwise begin with a saved state of the next leader.
+    // The recovered group would otherwise begin with a saved state of the next leader.
     anchor.set_fault(Some(AnchorFault::Away));
     let deposed = group.leader().await;
     let kept = group.on(deposed, async |it| it.unsaved().put("limit", "1").await).await.unwrap();

@@ -216,7 +216,7 @@ async fn a_restart_keeps_the_group_and_a_synchronous_failover_keeps_the_data() {
     switch.move_to(&second);
     group_of(&replica).await;
 
-    // After an outage of a whole permit, a successor replaces the group.
+    // After an outage of a whole permit, a recovered group replaces the old one.
     let mut third = second.add_standby().await;
     second.stop().await;
     until_permit_ends(&replica).await;

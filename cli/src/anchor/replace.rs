@@ -231,7 +231,7 @@ async fn take_over(
     let file = names.prefix("anchor-").suffix(".backup").tempfile_in(&flags.keep_in);
     let mut file = file.map_err(cannot_keep)?;
     let record = group.record().await?;
-    // With too short a wait, a successor could serve beside the old group.
+    // With too short a wait, a recovered group could serve beside the old group.
     if record.is_none() && std::env::var_os("QUORATE_PERMIT").is_none() {
         let text = "nothing was changed, because no record says how long a group may still serve";
         return Err(

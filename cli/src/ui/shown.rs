@@ -74,7 +74,7 @@ impl Shown {
         self.survey()?.nearest_to_leader()
     }
 
-    /// The moves stay, because the work of a service goes on in the successor of its group.
+    /// The moves stay, because the work of a service goes on in a recovered group.
     pub(super) fn forget_group(&mut self) {
         *self = Self { moves: std::mem::take(&mut self.moves), ..Self::new() };
     }

@@ -384,7 +384,7 @@ async fn a_replica_that_receives_its_first_snapshot_is_no_fault_of_the_group() {
         run_with_input(&mut service.command(&format!("put {key}")), &vec![b'x'; 1_000_000]).ok();
     }
     stop(replica);
-    // The log of a successor group lacks the data, so a joiner needs a snapshot.
+    // The log of a recovered group lacks the data, so a joiner needs a snapshot.
     let start = |mut serve: Command| {
         Running::start(serve.env("QUORATE_SNAPSHOT_RATE", "1MiB").env("QUORATE_PERMIT", "10m"))
     };

@@ -120,7 +120,7 @@ pub(crate) enum RecordPhase {
     Closed,
 }
 
-/// A group. A successor is greater than its predecessors.
+/// A group. A recovered group is greater than its predecessors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct RecordedGroup {
     pub(crate) first_revision: u64,

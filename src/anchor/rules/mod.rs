@@ -192,7 +192,7 @@ pub(crate) enum ClaimReason {
     Closed,
 }
 
-/// The data with which a successor begins.
+/// The data with which a recovered group begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClaimSource {
     OwnData,
@@ -214,7 +214,7 @@ pub(crate) struct Claimant {
     pub(crate) random: u128,
 }
 
-/// The earlier data with which a successor begins.
+/// The earlier data with which a recovered group begins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClaimedData {
     pub(crate) group: RecordedGroup,
@@ -643,13 +643,13 @@ impl AnchorRules {
         let named = old.record.group.or(old.saved_state.flatten());
         let last = old.record.revision.max(named.map_or(0, |named| named.first_revision));
         let first_revision = EarlierRevisions::default().and_up_to(last).first_revision(clock);
-        let id = successor_id(named, random);
+        let id = recovered_group_id(named, random);
         let mut swap = self.swap_over(now, old, random as u64, RecordPhase::Claimed);
         swap.record.group = Some(RecordedGroup { first_revision, id });
         swap
     }
 
-    /// Rule 7: the write that names a successor. It gives no permit.
+    /// Rule 7: the write that names a recovered group. It gives no permit.
     pub(crate) fn claim(&self, now: Instant, old: &SeenRecord, claimant: Claimant) -> RecordSwap {
         let Claimant { reason, address, data, restored, clock, random } = claimant;
         let kept = data.map_or(0, |data| data.revision);
@@ -665,7 +665,7 @@ impl AnchorRules {
             first_revision = old.record.revision.max(kept) + 2;
         }
         let predecessor = old.record.group.or(data.map(|data| data.group));
-        let id = successor_id(predecessor, random);
+        let id = recovered_group_id(predecessor, random);
         let mut swap = self.swap_over(now, old, random as u64, RecordPhase::Claimed);
         let record = &mut swap.record;
         record.group = Some(RecordedGroup { first_revision, id });
@@ -685,13 +685,13 @@ impl AnchorRules {
     }
 }
 
-/// What the id of a group shares with the ids of its successors. The lease ids of sessions depend
-/// on nothing else of a group's id, so a successor recognizes the sessions of its predecessors.
+/// What the id of a group shares with the ids of the groups recovered from it. The lease ids of sessions depend
+/// on nothing else of a group's id, so a recovered group recognizes the sessions of its predecessors.
 pub(crate) fn family_of(group: u128) -> u64 {
     (group >> 64) as u64 ^ group as u64
 }
 
-fn successor_id(predecessor: Option<RecordedGroup>, random: u128) -> u128 {
+fn recovered_group_id(predecessor: Option<RecordedGroup>, random: u128) -> u128 {
     let high = random >> 64;
     predecessor.map_or(random, |old| high << 64 | (high ^ u128::from(family_of(old.id))))
 }

@@ -1,4 +1,4 @@
-//! The data with which a successor may begin.
+//! The data with which a recovered group may begin.
 
 use super::{AnchorRules, ClaimReason, ClaimSource};
 use crate::anchor::objects::{AnchorError, AnchorRecord, DataPosition};
@@ -61,7 +61,7 @@ pub(crate) fn choose_source(
     })
 }
 
-/// What a successor does with the tail of the claimant's log, which belongs to `group`.
+/// What a recovered group does with the tail of the claimant's log, which belongs to `group`.
 ///
 /// The tail is the entries that the claimant does not know to be committed. Under rule 4, a later
 /// leader may have acknowledged other writes with the same revisions, so the recovered group drops
@@ -76,7 +76,7 @@ pub(crate) fn tail(reason: ClaimReason, saved: Option<DataPosition>, group: u128
     }
 }
 
-/// What a successor does with the deadlines of leases, if [`choose_source`] has accepted its data.
+/// What a recovered group does with the deadlines of leases, if [`choose_source`] has accepted its data.
 pub(crate) fn lease_deadlines(reason: ClaimReason, record: &AnchorRecord) -> LeaseDeadlines {
     match reason {
         ClaimReason::NeededVoter | ClaimReason::Closed => LeaseDeadlines::Keep,

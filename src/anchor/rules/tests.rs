@@ -54,7 +54,7 @@ fn a_replica_with_newer_data_goes_first_for_at_most_another_permit() {
 }
 
 #[test]
-fn a_successor_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions() {
+fn a_recovered_group_has_higher_revisions_with_a_clock_at_1970_and_knows_the_sessions() {
     let mut waiter = Waiter::new();
     waiter.read(1);
     let claim = |reason| {
@@ -127,16 +127,16 @@ fn a_group_that_adopts_an_anchor_does_not_overwrite_the_data_of_another_one() {
     assert!(!may_renew(&waiter, 1), "the saved state is not read yet");
     waiter.rules.note_saved_state(Some(GROUP.into()));
     assert!(!may_renew(&waiter, 1));
-    assert!(may_renew(&waiter, GROUP.successor_id(3)));
+    assert!(may_renew(&waiter, GROUP.recovered_group_id(3)));
 }
 
 #[test]
-fn a_successor_that_the_record_lacks_counts_only_where_it_has_had_a_permit() {
+fn a_recovered_group_that_the_record_lacks_counts_only_where_it_has_had_a_permit() {
     let mut waiter = Waiter::new();
     waiter.read(1);
     waiter.rules.note_saved_state(Some(GROUP.into()));
     let later =
-        RecordedGroup { first_revision: 200, id: successor_id(Some(GROUP.into()), 3 << 64) };
+        RecordedGroup { first_revision: 200, id: recovered_group_id(Some(GROUP.into()), 3 << 64) };
     assert_eq!(waiter.rules.origin(later), DataOrigin::Foreign);
     waiter.rules.note_permit(later.id, waiter.now);
     assert_eq!(waiter.rules.origin(later), DataOrigin::Counts);

@@ -64,7 +64,7 @@ impl AnchorRules {
         }
     }
 
-    /// The replica reads the old primary, so only a replica of the new one may found a successor.
+    /// The replica reads the old primary, so only a replica of the new one may found a recovered group.
     pub(super) fn note_later_timeline(&mut self) {
         if mutant(Mutant::OldPrimaryFounds) {
             return;

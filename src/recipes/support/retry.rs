@@ -51,7 +51,7 @@ pub(crate) async fn repeat_while<T, F: Future<Output = Result<T>>>(
 }
 
 /// Logs why a request is repeated. The client logs a lost session itself, and a compaction is no
-/// failure. A successor group does not know the client, which then registers again by itself.
+/// failure. A recovered group does not know the client, which then registers again by itself.
 pub(crate) fn report_retry(client: &Client, error: &Error) {
     let is_expected = matches!(error.kind(), ErrorKind::Compacted | ErrorKind::LeaseExpired)
         || *error.reason() == Reason::ClientForgotten;

@@ -22,7 +22,7 @@
 //! read the saved state ─▶ stop the member ─▶ read its log ─▶ swap the record ─▶ restore ─▶ found alone
 //! ```
 //!
-//! - The member's files are set aside before a successor can serve. So a restart cannot give the
+//! - The member's files are set aside before a recovered group can serve. So a restart cannot give the
 //!   old group its majority back while its permit lasts.
 //! - A claim that a crash interrupts is never continued. The record then expires.
 
@@ -187,12 +187,12 @@ impl ReplicaDriver {
         self.found(group, state, LeaseDeadlines::Restart, Some(founders)).boxed().await
     }
 
-    /// Founds the successor of `old` alone, with this replica's own data. The other replicas
-    /// recognize the successor by its id, and join it.
+    /// Founds a recovered group in place of `old`, alone and with this replica's own data. The other replicas
+    /// recognize the recovered group by its id, and join it.
     async fn refound(&mut self, old: GroupOrigin, revision: u64, tail: Tail) -> Result<()> {
         self.set_route(RelayRoute::None);
         let data = self.read_log(LogRead { tail, saved: None }).await?;
-        let group = GroupOrigin { id: old.successor_id(random()), revision };
+        let group = GroupOrigin { id: old.recovered_group_id(random()), revision };
         self.machine.note_refounding(old);
         self.found(group, FirstState::OwnData(data.revision), LeaseDeadlines::Restart, None)
             .boxed()
@@ -202,7 +202,7 @@ impl ReplicaDriver {
         Ok(())
     }
 
-    /// Founds a successor if this replica wins the record. Otherwise it goes on as before.
+    /// Founds a recovered group if this replica wins the record. Otherwise it goes on as before.
     async fn claim(&mut self, claim: Claim) -> Result<()> {
         let Some(anchor) = self.roster.anchor.clone() else { return Ok(()) };
         self.check_room_to_found().await?;

@@ -130,7 +130,7 @@ impl ReplicaDriver {
         let saved_state = anchor.saved_state_at(position, data);
         store_last_saved_state(anchor, &saved_state, level).await?;
         failpoint(Failpoint::ClosingStored);
-        // The record stays open, so that a successor waits until those sessions have ended.
+        // The record stays open, so that a recovered group waits until those sessions have ended.
         if !has_sessions {
             return Ok(());
         }

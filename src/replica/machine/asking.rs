@@ -56,10 +56,11 @@ impl ReplicaMachine {
         let knows_group = self.leader.is_some() || seen.own.group.is_some();
         let catches_up = seen.own.member.is_some() && seen.served_by != Some(ServedBy::OwnMember);
         // Such a group has a leader, but one of its replicas has to claim when the wait ends.
-        let awaits_successor = rules
+        let awaits_recovered_group = rules
             .zip(seen.own.group)
             .is_some_and(|(rules, own)| rules.forbids_resuming(seen.now, own.id));
-        let is_urgent = awaits_successor || misses_other_voter(seen) || self.disk.is_suspect(seen);
+        let is_urgent =
+            awaits_recovered_group || misses_other_voter(seen) || self.disk.is_suspect(seen);
         if (is_leaderless && knows_group) || is_urgent {
             heartbeat
         } else if is_leaderless {
@@ -103,8 +104,10 @@ impl ReplicaMachine {
 
     /// Whether a client replica can stop asking the members after the answer of `node`.
     pub(crate) fn is_news(&self, own: &Presence, node: &Presence) -> bool {
-        let is_successor = node.group.zip(own.group).is_some_and(|(its, own)| its.replaces(own));
-        (is_successor && node.member.is_some()) || shows_leader(own, self.leader.as_ref(), node)
+        let is_recovered_group =
+            node.group.zip(own.group).is_some_and(|(its, own)| its.replaces(own));
+        (is_recovered_group && node.member.is_some())
+            || shows_leader(own, self.leader.as_ref(), node)
     }
 
     /// Whether a client replica that has asked the members in vain since `began` now searches.

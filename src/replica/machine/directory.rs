@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `Removed` | the leader answers `Instruction::Stop`, and a majority has then served a read | deleted |
 //! | `RemovedEarlier` | with an anchor, the leader answers so before a group has served this process: [`was_removed_earlier`] | set aside |
-//! | `Refounded` | a member of a successor group answers: [`for_successor`] | set aside |
+//! | `Refounded` | a member of a recovered group answers: [`for_recovered_group`] | set aside |
 //! | `Replaced` | the anchor's record names another group, whose leader has a permit: [`for_record`] | set aside |
 //! | `Foreign` | the data is not the anchor's, or lacks saved writes: [`has_foreign_directory`]. With a list too, the replica first waits until the anchor's group serves or it could claim | set aside as foreign |
 //! | `Unfounded` | without an anchor, the founding was not completed, and the log is empty: [`is_unfounded`] | deleted |
@@ -15,7 +15,7 @@
 //!   without the files, or the replica has an anchor and cannot read them: [`after_disk_fault`].
 //! - The directory has a restored backup, and the replica enters a group or founds one from other
 //!   data. These files count as foreign.
-//! - The replica founds a successor, or closes the anchor's record. A restart must not give the old
+//! - The replica founds a recovered group, or closes the anchor's record. A restart must not give the old
 //!   group its vote back.
 //! - A replica with an anchor has left its group at a shutdown, so its data is outdated.
 //!
@@ -31,7 +31,7 @@ use crate::fault::{Mutant, mutant};
 use crate::raft::directories::retire::Disposal;
 use crate::replica::probe::Probe;
 
-/// How many directories that are set aside a replica with an anchor keeps. Each successor adds one.
+/// How many directories that are set aside a replica with an anchor keeps. Each recovery adds one.
 pub(crate) const RETIRED_MAX: usize = 3;
 
 impl Departure {
@@ -55,8 +55,8 @@ impl Departure {
     }
 }
 
-pub(super) fn for_successor(seen: &Observed<'_>) -> Option<Departure> {
-    seen.probe.successor_of(seen.own.group?).map(Departure::Refounded)
+pub(super) fn for_recovered_group(seen: &Observed<'_>) -> Option<Departure> {
+    seen.probe.recovered_group_of(seen.own.group?).map(Departure::Refounded)
 }
 
 /// The directory may have been cloned with the store, so the replica has to join like a new one.

@@ -7,9 +7,9 @@ use crate::api::locate::{Instruction, Presence};
 use crate::error::Reason;
 use crate::replica::probe::Answer;
 
-/// The step of a replica for which the probe has a new group: a successor, or a founding.
+/// The step of a replica for which the probe has a new group: a recovered one, or a founding.
 pub(super) fn change_group(seen: &Observed<'_>) -> Option<ReplicaStep> {
-    let departure = directory::for_successor(seen).map(ReplicaStep::LeaveGroup);
+    let departure = directory::for_recovered_group(seen).map(ReplicaStep::LeaveGroup);
     departure.or_else(|| founding::as_named(seen).map(ReplicaStep::Found))
 }
 

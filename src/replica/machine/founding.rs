@@ -13,7 +13,7 @@
 //! |---|---|---|
 //! | at least `expect` listed replicas have answered for 25 heartbeats, none has a group, and this one is the *first founder*: it has the newest restored backup, or else the lowest process id | that backup, or none | [`first_group`] |
 //! | the first founder has chosen it as a further voter | none | [`as_named`] |
-//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks | its own | [`MajorityLoss::successor`] |
+//! | its group has had no leader for 25 heartbeats and lacks a majority, it has the newest log, and an operator asks | its own | [`MajorityLoss::recovered_group`] |
 //!
 //! Unless an operator asks, two more conditions hold:
 //!
@@ -144,20 +144,20 @@ pub(super) fn copies_without_majority(
 }
 
 impl MajorityLoss<'_> {
-    /// The founding of a successor, if an operator has asked and this replica has the newest log.
-    pub(super) fn successor(&self, seen: &Observed<'_>) -> Option<ReplicaStep> {
+    /// The founding of a recovered group, if an operator has asked and this replica has the newest log.
+    pub(super) fn recovered_group(&self, seen: &Observed<'_>) -> Option<ReplicaStep> {
         let group = self.lost.group;
         let has_log = seen.own.member.as_ref().is_some_and(|own| own.last_entry.is_some());
         if !self.known.is_told_to_refound(group) || !self.is_survivor || !has_log {
             return None;
         }
-        let first_revision = self.successors_revision(seen).ok()?;
+        let first_revision = self.recovered_revision(seen).ok()?;
         let tail = Tail::of_log(self.known.has_every_write(group));
         Some(ReplicaStep::Found(FoundingReason::Survivor { group, first_revision, tail }))
     }
 
-    /// The first revision of a successor, or why none can be founded and what an operator can do.
-    pub(super) fn successors_revision(&self, seen: &Observed<'_>) -> Result<u64, String> {
+    /// The first revision of a recovered group, or why none can be founded and what an operator can do.
+    pub(super) fn recovered_revision(&self, seen: &Observed<'_>) -> Result<u64, String> {
         if let Some(error) = &seen.probe.other_version {
             return Err(error.to_string());
         }
@@ -417,7 +417,7 @@ impl Claim {
     }
 }
 
-/// The data with which a successor begins, and the revisions that it has to exceed.
+/// The data with which a recovered group begins, and the revisions that it has to exceed.
 #[derive(Debug)]
 pub(crate) struct ChosenData {
     pub(crate) state: FirstState,

@@ -36,7 +36,7 @@ pub(crate) fn next(
     member: LeavingMember,
 ) -> LeavingStep {
     let Some(group) = seen.own.group else { return LeavingStep::Stop };
-    if seen.probe.successor_of(group).is_some() {
+    if seen.probe.recovered_group_of(group).is_some() {
         return LeavingStep::Stop;
     }
     if !seen.has_list

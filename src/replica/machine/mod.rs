@@ -122,7 +122,7 @@ impl ReplicaMachine {
         self.members.clear();
     }
 
-    /// The driver founds a successor of `old`, or goes on in `old` if that fails.
+    /// The driver founds a recovered group in place of `old`, or goes on in `old` if that fails.
     pub(super) fn note_refounding(&mut self, old: GroupOrigin) {
         self.forgotten = Some(old);
     }

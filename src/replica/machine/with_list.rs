@@ -73,10 +73,10 @@ fn while_lost(lost: &mut LostGroup, seen: &Observed<'_>, steps: &mut Vec<Replica
     }
     let is_survivor = lost.note_survivor(seen, &known);
     let loss = MajorityLoss { lost, known, is_survivor };
-    let obstacle = loss.successors_revision(seen).err();
+    let obstacle = loss.recovered_revision(seen).err();
     steps.push(ReplicaStep::Report(Conclusion::NoMajority { copies, obstacle }));
     if copies > 0 {
-        steps.extend(loss.successor(seen));
+        steps.extend(loss.recovered_group(seen));
     } else {
         steps.extend(directory::without_copies(lost, seen, &loss.known));
     }

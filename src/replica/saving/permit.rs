@@ -118,7 +118,7 @@ impl AnchoredGateway<'_> {
             *highest = wanted.max(*highest);
             is_higher
         });
-        // The replica may have founded a successor meanwhile, whose saves prove nothing.
+        // The replica may have founded a recovered group meanwhile, whose saves prove nothing.
         let group = self.context.identity.group;
         let covers =
             |at: Option<DataPosition>| at >= wanted && at.is_some_and(|at| at.group.id == group);
@@ -153,7 +153,7 @@ impl AnchoredGateway<'_> {
     }
 
     /// Waits until the anchor has no earlier deadline than this leader for the `renewed` leases. A
-    /// successor would otherwise end them before the time that their clients rely on.
+    /// recovered group would otherwise end them before the time that their clients rely on.
     pub(in crate::replica) async fn save_deadlines(
         &self,
         mut renewed: impl Iterator<Item = (LeaseId, Duration)>,

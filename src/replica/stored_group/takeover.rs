@@ -5,7 +5,7 @@
 //! block the record ─▶ wait for the last permit ─▶ edit a draft ─▶ claim ─▶ write it ─▶ close
 //! ```
 //!
-//! To replicas, the tool is a successor group that ends in order. So they prefer its saved state to
+//! To replicas, the tool is a recovered group that ends in order. So they prefer its saved state to
 //! their own directories. If the tool ends early, they claim the record after a permit, by rule 4.
 
 use super::{AnchorContents, POLL, StoredGroup};

@@ -124,7 +124,7 @@ impl AnchoredWork {
         Ok(())
     }
 
-    /// Reads the anchor as a successor would, if all replicas were lost now.
+    /// Reads the anchor as a recovered group would, if all replicas were lost now.
     pub async fn read_anchor(&self, process: &Process) -> Result<(), Error> {
         let is_judged = || {
             let store = self.store.lock().unwrap();

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
 
-/// Longer than a takeover, so that a successor finds the same slot due. The first slot is at
+/// Longer than a takeover, so that a recovered group finds the same slot due. The first slot is at
 /// 10 s, when most plots have their first fault.
 const SLOT: Duration = Duration::from_secs(22);
 

@@ -24,7 +24,7 @@ pub(super) const PLOTS: [(&str, Plot); 6] = [
 
 /// The plots.
 impl Run {
-    /// The standby has the record of a group that has ended, and lacks that of its successor.
+    /// The standby has the record of a group that has ended, and lacks that of the recovered group.
     fn lost_claim(&mut self) {
         let hosts = self.found_with_timeline();
         if self.dice.percent(50) {
@@ -34,26 +34,26 @@ impl Run {
         }
         // A replica notes in the record how long it has waited for the permit to expire.
         let has_notes = self.dice.percent(50);
-        let mut successor = self.add(usize::from(has_notes));
+        let mut recovered = self.add(usize::from(has_notes));
         self.wait(0, if has_notes { 30 } else { 0 });
         let standby = self.lagging_standby();
-        successor.extend(self.found(1));
+        recovered.extend(self.found(1));
         self.wait(0, 10);
         self.store().promote(standby, &[]);
         let count = self.dice.within(1, 2) as usize;
         let new = self.add(count);
-        self.hide_group(&successor, &new);
+        self.hide_group(&recovered, &new);
     }
 
-    /// The standby names a group whose replicas restart, after a successor has given higher tokens.
+    /// The standby names a group whose replicas restart, after a recovered group has given higher tokens.
     fn returning_group(&mut self) {
         let old = self.found_with_timeline();
         let standby = self.lagging_standby();
         let mut dirs =
             Vec::from_iter(old.iter().map(|host| (*host, self.fleet.take_directory(*host))));
-        let successor = vec![self.fleet.new_host()];
+        let recovered = vec![self.fleet.new_host()];
         let empty = self.fleet.new_directory();
-        self.fleet.start(successor[0], empty);
+        self.fleet.start(recovered[0], empty);
         self.await_ready();
         self.wait(3, 10);
         self.store().promote(standby, &[]);
@@ -63,9 +63,9 @@ impl Run {
             self.wait(5, 25);
             old.iter().for_each(|host| self.fleet.shut_down(*host));
             let new = self.add(1);
-            self.fleet.cut(&successor, &new);
+            self.fleet.cut(&recovered, &new);
         }
-        self.hide_group(&successor, &old);
+        self.hide_group(&recovered, &old);
     }
 
     /// A replica waits for the permit of one nonce to expire before the claim, and finds that nonce
@@ -77,14 +77,15 @@ impl Run {
         self.wait(15, 28);
         let standby = self.lagging_standby();
         self.break_store(&watcher, StoreFault::Refuses);
-        let successor = self.add(1);
-        self.fleet.cut(&watcher, &successor);
+        let recovered = self.add(1);
+        self.fleet.cut(&watcher, &recovered);
         let since = self.fleet.now;
-        self.fleet.require(100, "no successor", |fleet| fleet.has_written(successor[0], since));
+        self.fleet
+            .require(100, "no recovered group", |fleet| fleet.has_written(recovered[0], since));
         self.wait(0, 10);
         self.store().faults.clear();
         self.store().promote(standby, &[]);
-        self.hide_group(&successor, &watcher);
+        self.hide_group(&recovered, &watcher);
     }
 
     /// The replicas move to the new primary at different times. Some or all are replaced meanwhile.

@@ -141,7 +141,11 @@ impl Run {
             if self.store().phases.get("records: \"claimed\"") > Some(&2) {
                 let done = Arc::clone(&self.work().done);
                 let has_holder = |_: &Fleet| done.lock().unwrap().held.0 > token;
-                return self.fleet.require(beats(TTL), "the successor has no holder", has_holder);
+                return self.fleet.require(
+                    beats(TTL),
+                    "the recovered group has no holder",
+                    has_holder,
+                );
             }
             new.iter().for_each(|host| self.fleet.remove(*host, End::Kill));
         }

@@ -154,7 +154,7 @@ fn only_reads_with_a_loopback_host_are_answered() {
 }
 
 #[test]
-fn a_group_that_starts_later_appears_and_so_does_its_successor() {
+fn a_group_that_starts_later_appears_and_so_does_the_one_that_replaces_it() {
     let mut group = Group::start(1);
     group.kill(0);
     let ui = Ui::start(&group);

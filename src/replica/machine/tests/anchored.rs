@@ -70,7 +70,7 @@ fn peers_do_not_start_with_the_anchor_of_another_group() {
 }
 
 #[test]
-fn a_leader_on_a_reverted_directory_makes_way_for_a_successor() {
+fn a_leader_on_a_reverted_directory_makes_way_for_a_recovered_group() {
     let mut replica = Transcript::anchored(leader(1), record(1));
     replica.at(0, [], "wait for Anchor");
     replica.rules().missing_data = Some(MissingData::Revisions);

@@ -87,7 +87,7 @@ fn a_leader_in_between_restarts_the_wait_for_the_sessions_of_a_lost_group() {
 }
 
 #[test]
-fn a_member_joins_a_successor_at_once_and_another_group_only_without_a_majority() {
+fn a_member_joins_a_recovered_group_at_once_and_another_group_only_without_a_majority() {
     let mut replica = Transcript::of(member(1));
     replica.at(0, [member(2), leader(7).of(OTHER)], "wait for Peers");
     replica.at(9, [member(2), leader(7).of(OTHER)], "wait for Peers");
@@ -98,6 +98,6 @@ fn a_member_joins_a_successor_at_once_and_another_group_only_without_a_majority(
     );
     replica.at(15, [leader(7).of(OTHER)], "leave: Lost");
 
-    let successor = super::GroupOrigin { id: GROUP.successor_id(1), revision: 200 };
-    Transcript::of(member(1)).at(0, [member(7).of(successor)], "leave: Refounded");
+    let recovered = super::GroupOrigin { id: GROUP.recovered_group_id(1), revision: 200 };
+    Transcript::of(member(1)).at(0, [member(7).of(recovered)], "leave: Refounded");
 }

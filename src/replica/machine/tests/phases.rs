@@ -120,9 +120,9 @@ fn a_new_replica_releases_the_rollout_and_takes_that_back_when_it_is_cut_off() {
 }
 
 #[test]
-fn a_member_leaves_its_group_when_the_successor_in_the_record_serves() {
-    let successor = AnchorRecord { group: Some(OTHER.into()), saved: None, ..record(2) };
-    let mut replica = Transcript::anchored(member(2), successor);
+fn a_member_leaves_its_group_when_the_recovered_group_in_the_record_serves() {
+    let recovered = AnchorRecord { group: Some(OTHER.into()), saved: None, ..record(2) };
+    let mut replica = Transcript::anchored(member(2), recovered);
     replica.at(0, [leader(7).of(OTHER).offers(2)], "leave: Replaced");
 }
 

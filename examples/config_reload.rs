@@ -52,7 +52,7 @@ async fn service(app: App) -> Result<()> {
         println!("a change reaches it:    {changed:?}");
 
         operator.put(KEY, format!(r#"{{"requests_per_second":{mistake}}}"#)).await?;
-        // The running service keeps its last good value, and a process that starts now takes the same one.
+        // The running service keeps its last known good value, and a process that starts now takes the same one.
         let newcomer = open(&app).await?;
         assert_eq!(newcomer.get(), changed);
         let mistake = newcomer.last_error().expect("it is refused");

@@ -92,7 +92,7 @@ async fn a_process_that_gets_no_probes_has_started_soon_after_it_has_joined() {
 }
 
 #[tokio::test]
-async fn the_last_good_value_of_a_handler_outlasts_mistakes_and_a_compaction() {
+async fn the_last_known_good_value_of_a_handler_outlasts_mistakes_and_a_compaction() {
     let group = start(1, relay).await;
     assert_eq!(open(&group, 0, "quota").await.unwrap(), 5);
     for value in ["0", "zero", "none"] {

@@ -248,7 +248,7 @@ async fn a_mistake_does_not_hide_a_good_value_that_arrives_with_it() {
 }
 
 #[tokio::test]
-async fn without_a_group_the_backup_gives_the_last_good_value() {
+async fn without_a_group_the_backup_gives_the_last_known_good_value() {
     let mut shop = Shop::start(Release::First).await;
     let large = json!({ "off": 1, "timeout": 0, "note": "x".repeat(50_000) });
     for (at, value) in [large, json!("a mistake")].into_iter().enumerate() {

@@ -193,7 +193,9 @@ impl<T> ValueUpdater<T> {
         match lacks_value {
             _ if !self.is_first_time(subject, revision) => {}
             true => tracing::warn!(%error, "a stored value is refused; only the default is left"),
-            false => tracing::warn!(%error, "a stored value is refused; the last good one stays"),
+            false => {
+                tracing::warn!(%error, "a stored value is refused; the last known good value stays")
+            }
         }
         let reason = error.to_string().chars().take(REASON_CHARS_MAX).collect();
         self.metrics.refused.increment();

@@ -5,7 +5,7 @@
 //!      └─ watch ─▶ decode ─▶ check ─ good ────▶ the value ─▶ get() returns an Arc, without waiting
 //!                                  │                ├─▶ map ─▶ a derived value
 //!                                  │                └─▶ the history in quorate/config/api%2Flimits/<revision>
-//!                                  └ refused ─▶ last_error(); the last good value stays
+//!                                  └ refused ─▶ last_error(); the last known good value stays
 //! ```
 //!
 //! [`Client::config_with`](crate::Client::config_with) opens a value with a check and a history.

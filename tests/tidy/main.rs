@@ -8,6 +8,7 @@ mod imports;
 mod layers;
 mod mutants;
 mod names;
+mod vocabulary;
 
 use dependencies::LIVES_IN;
 use names::*;
@@ -330,11 +331,7 @@ fn files_begin_with_a_description() {
 #[test]
 fn files_have_no_machine_specific_paths_and_no_markers_of_unfinished_work() {
     let mut faults = Faults::default();
-    let is_text = |path: &String| {
-        let is_binary = [ARCHIVE, PICTURE, ".bin"].iter().any(|ending| path.ends_with(ending));
-        !path.starts_with(NO_TEXT) && !is_binary
-    };
-    for path in tracked().into_iter().filter(is_text) {
+    for path in tracked().into_iter().filter(|path| is_text(path)) {
         for (line, text) in numbered(&read(&path)) {
             for place in MACHINE_PATHS {
                 let own = |at: usize| {
@@ -636,6 +633,11 @@ fn tracked() -> Vec<String> {
     files.retain(|path| root().join(path).is_file());
     assert!(files.len() > 40, "the files are not found any more");
     files
+}
+
+fn is_text(path: &str) -> bool {
+    let is_binary = [ARCHIVE, PICTURE, ".bin"].iter().any(|ending| path.ends_with(ending));
+    !path.starts_with(NO_TEXT) && !is_binary
 }
 
 fn root() -> &'static Path {

@@ -1,7 +1,7 @@
 //! An operator changes the limits of a service while it runs.
 //!
-//! `cargo run --example config_reload` runs a service alone, in a temporary directory, and also plays
-//! its operator. It ends after three valid and three invalid changes.
+//! `cargo run --example config_reload` runs a service alone, in a temporary directory, and also
+//! plays its operator. It ends after three valid and three invalid changes.
 //!
 //! What it shows: each change reaches the service without a restart, a read of the settings does not wait, an invalid
 //! value has no effect even at a restart, and a rollback brings an earlier value back.

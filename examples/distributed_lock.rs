@@ -1,7 +1,7 @@
 //! Five workers update the same balance, one at a time.
 //!
-//! `cargo run --example distributed_lock` runs a service alone, in a temporary directory. Its workers
-//! are tasks, and the same calls also exclude other replicas. It ends after three rounds.
+//! `cargo run --example distributed_lock` runs a service alone, in a temporary directory. Its
+//! workers are tasks, and the same calls also exclude other replicas. It ends after three rounds.
 //!
 //! What it shows: no update of the balance is lost, although each worker reads it, waits, and writes it back. A worker
 //! that has lost the lock without knowing it cannot write.

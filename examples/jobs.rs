@@ -1,7 +1,7 @@
 //! Three workers share a job that is due five times a second.
 //!
-//! `cargo run --example jobs` starts a group with one member in a temporary directory, and workers that connect over TCP,
-//! as separate processes would. Each worker leaves after its second run.
+//! `cargo run --example jobs` starts a group with one member in a temporary directory, and workers that connect over
+//! TCP, as separate processes would. Each worker leaves after its second run.
 //!
 //! What it shows: each slot runs once, the job goes on when workers leave, and the group keeps a record of the runs.
 

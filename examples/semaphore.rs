@@ -1,7 +1,7 @@
 //! Six workers share two GPUs.
 //!
-//! `cargo run --example semaphore` starts a group with one member in a temporary directory, and workers that connect over
-//! TCP, as separate processes would.
+//! `cargo run --example semaphore` starts a group with one member in a temporary directory, and workers that connect
+//! over TCP, as separate processes would.
 //!
 //! What it shows: at most two workers render at once, and a worker with another number of permits is refused.
 

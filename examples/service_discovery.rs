@@ -1,7 +1,7 @@
 //! Instances of a service register, and a caller always has the current list of them.
 //!
-//! `cargo run --example service_discovery` starts a group with one member in a temporary directory, three instances of a
-//! service, and a caller that connects over TCP. It ends after the group was shut down and started again.
+//! `cargo run --example service_discovery` starts a group with one member in a temporary directory, three instances of
+//! a service, and a caller that connects over TCP. It ends after the group was shut down and started again.
 //!
 //! What it shows: the caller finds each registered instance with its description. An instance disappears from the list
 //! when it leaves, when its session ends, and while it reports that it cannot serve. If no instance serves, a caller can

@@ -1,7 +1,7 @@
 //! Twelve shards are spread over workers that come and go.
 //!
-//! `cargo run --example shards` starts a group with one member in a temporary directory, and workers that connect over TCP,
-//! as separate processes would.
+//! `cargo run --example shards` starts a group with one member in a temporary directory, and workers that connect over
+//! TCP, as separate processes would.
 //!
 //! What it shows: a shard never has two owners, the shares follow the weights, only the shards of a worker that leaves
 //! move, and any client can look the owners up.

@@ -1,7 +1,7 @@
 //! Concurrent transfers between accounts, which neither lose nor create money.
 //!
-//! `cargo run --example transactions` starts a group with one member in a temporary directory, and eight tellers that move
-//! random amounts, one of them over TCP. It ends after 200 transfers each.
+//! `cargo run --example transactions` starts a group with one member in a temporary directory, and eight tellers that
+//! move random amounts, one of them over TCP. It ends after 200 transfers each.
 //!
 //! What it shows: a transfer happens completely or not at all, even if others change the same accounts. A report that
 //! is read meanwhile always has the same total.

@@ -4,10 +4,12 @@
 //! (`src/tooling/sim.rs`). Without the feature both functions are empty, and the compiler removes them.
 //! The feature alone changes no behaviour, so all tests share one build that has it.
 //!
-//! - When the code reaches a [`Failpoint`], the hook counts the visit, and can crash or suspend the member there. The code
-//!   must work the same with and without its failpoints. At a failpoint the code must hold no lock that another thread needs.
-//! - A [`Mutant`] is a defect that this library or a similar system has had. This is mutation testing: a test switches the mutant
-//!   on to prove that the checks of the simulation find it. If they do not, the simulation needs a further check.
+//! - When the code reaches a [`Failpoint`], the hook counts the visit, and can crash or suspend the member there. The
+//!   code must work the same with and without its failpoints. At a failpoint the code must hold no lock that another
+//!   thread needs.
+//! - A [`Mutant`] is a defect that this library or a similar system has had. This is mutation testing: a test switches
+//!   the mutant on to prove that the checks of the simulation find it. If they do not, the simulation needs a further
+//!   check.
 
 /// Declares an enum whose variants can be listed and looked up by name.
 macro_rules! named {

@@ -13,9 +13,9 @@
 //! Each state has the keys `key/00000000`, `key/00000001` … with values of 256 bytes, so prefixes of different lengths
 //! select ten, a thousand or ten thousand keys. The keys that are read and written are random, from a fixed seed.
 //!
-//! The states are in the directory for temporary files, which `TMPDIR` sets. On a disk, copying pages into the page cache
-//! takes half of the time of `apply::memory`. For steadier results, use a directory in memory; `apply::durable` is
-//! meaningless there.
+//! The states are in the directory for temporary files, which `TMPDIR` sets. On a disk, copying pages into the page
+//! cache takes half of the time of `apply::memory`. For steadier results, use a directory in memory; `apply::durable`
+//! is meaningless there.
 //!
 //! A full run takes about half a minute. A word after `--` selects the benchmarks that contain it.
 

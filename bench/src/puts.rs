@@ -31,7 +31,8 @@ const LEADER: usize = REPLICAS - 1;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The directory for the files of all sides. Under root, the user nobody must be able to enter it.
+    /// The directory for the files of all sides. Under root, the user nobody must be able to enter
+    /// it.
     #[arg(long, default_value = "target/bench")]
     data: PathBuf,
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]

@@ -77,9 +77,9 @@ impl Client {
     /// learner has caught up with the log, but not longer than the timeout.
     ///
     /// Use this if the data of a member is lost or damaged, or if its host is gone. Start a node with an empty data
-    /// directory, let it [`join`](crate::NodeBuilder::join) the group, and then call this method. The new node can reuse
-    /// the old member's address if that member has stopped. The id of the old member is never used again. If the old
-    /// member still runs, it stops with [`Reason::MemberRemoved`](crate::Reason::MemberRemoved).
+    /// directory, let it [`join`](crate::NodeBuilder::join) the group, and then call this method. The new node can
+    /// reuse the old member's address if that member has stopped. The id of the old member is never used again. If the
+    /// old member still runs, it stops with [`Reason::MemberRemoved`](crate::Reason::MemberRemoved).
     ///
     /// # Errors
     ///

@@ -1,5 +1,6 @@
-//! The request `Locate`, in which two nodes tell each other what they are: their data directory, their address, and their
-//! group. Members use it to find each other at new addresses. Replicas use it for everything that they decide together.
+//! The request `Locate`, in which two nodes tell each other what they are: their data directory, their address, and
+//! their group. Members use it to find each other at new addresses. Replicas use it for everything that they decide
+//! together.
 //!
 //! The request needs no group and no leader, and only nodes with the certificate of a member may send it.
 

@@ -394,8 +394,8 @@ impl TxnOp {
 pub(crate) struct Join {
     /// The address at which the other members reach the node.
     pub(crate) address: String,
-    /// A random number that identifies the node's data directory. If the node repeats its request, the group recognizes it
-    /// by this number, and assigns the same member id as before.
+    /// A random number that identifies the node's data directory. If the node repeats its request, the group recognizes
+    /// it by this number, and assigns the same member id as before.
     pub(crate) incarnation: u64,
     /// The expected name of the group; empty if any name is accepted.
     pub(crate) name: String,

@@ -47,7 +47,8 @@ pub enum ErrorKind {
     Unauthenticated,
     /// A stored value does not decode as the requested type, or a value to be written could not be read back.
     Codec,
-    /// The disk failed, the data directory is in use, or it holds data that this version cannot read.
+    /// The disk failed, the data directory is in use, or it holds data that this version cannot
+    /// read.
     Storage,
     /// The node or client was shut down.
     Closed,
@@ -349,8 +350,8 @@ pub enum Reason {
         /// What is wrong, and where: the byte offset, and the table and row if the damage is inside a row.
         detail: String,
     },
-    /// A backup cannot be restored into a directory that has data of a member. The error message names the member's file
-    /// that was found. Unrelated files in the directory are allowed.
+    /// A backup cannot be restored into a directory that has data of a member. The error message names the member's
+    /// file that was found. Unrelated files in the directory are allowed.
     FolderNotEmpty {
         /// The directory.
         path: String,

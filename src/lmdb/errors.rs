@@ -3,8 +3,8 @@
 //!
 //! The system reports a full disk by one of three errors: no space is left, a quota is used up, or the file has reached
 //! the largest size that the process may write. But if only a part of a write fits on the disk, LMDB reports EIO
-//! instead. So after an EIO from LMDB, [`cause`] writes a small test file into LMDB's directory. If that write fails with
-//! one of the three errors, the disk is full. Otherwise the EIO is reported as it is.
+//! instead. So after an EIO from LMDB, [`cause`] writes a small test file into LMDB's directory. If that write fails
+//! with one of the three errors, the disk is full. Otherwise the EIO is reported as it is.
 
 use crate::error::Fault;
 use rustix::io::Errno;

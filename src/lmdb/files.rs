@@ -1,5 +1,5 @@
-//! Creates directories and small files so that they survive a loss of power. Also reports the free disk space, and checks
-//! the limit on file sizes.
+//! Creates directories and small files so that they survive a loss of power. Also reports the free disk space, and
+//! checks the limit on file sizes.
 //!
 //! A process that writes beyond its file size limit (`ulimit -f`) is killed by the signal SIGXFSZ, unless it ignores
 //! the signal. So no file of a member may reach the limit:
@@ -49,9 +49,9 @@ pub(crate) fn make_directory(dir: &Path) -> Result<(), Fault> {
     let is_closed = |above: &&Path| {
         File::open(above).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     };
-    // Sync the parent even if the directory existed already: an earlier process may have created the directory and ended
-    // before that sync. The exception is a parent that this process has no permission to open. In that case quorate
-    // cannot have created the directory, so no sync is missing.
+    // Sync the parent even if the directory existed already: an earlier process may have created the directory and
+    // ended before that sync. The exception is a parent that this process has no permission to open. In that case
+    // quorate cannot have created the directory, so no sync is missing.
     let closed = above().next().filter(is_closed);
     if was_there && closed.is_some() {
         return Ok(());
@@ -59,8 +59,8 @@ pub(crate) fn make_directory(dir: &Path) -> Result<(), Fault> {
     above().take(missing + 1).try_for_each(sync_directory)
 }
 
-/// Syncs a directory that an earlier process has used. That process may have ended after it renamed a file and before it
-/// synced the directory. Without this sync a loss of power could undo the rename.
+/// Syncs a directory that an earlier process has used. That process may have ended after it renamed a file and before
+/// it synced the directory. Without this sync a loss of power could undo the rename.
 pub(crate) fn sync_existing_names(dir: &Path) -> Result<(), Fault> {
     if mutant(Mutant::FoundNamesNotSynced) {
         return Ok(());
@@ -136,8 +136,8 @@ impl FileDraft {
         Ok(Self { path: path.to_owned(), dir: path.parent().map(OpenDirectory::open).transpose()? })
     }
 
-    /// Renames the temporary file to `path`, and syncs the directory. If this fails, the file may have either the old or
-    /// the new content after a loss of power.
+    /// Renames the temporary file to `path`, and syncs the directory. If this fails, the file may have either the old
+    /// or the new content after a loss of power.
     pub(crate) fn publish(self) -> Result<(), Fault> {
         fs::rename(draft_of(&self.path), &self.path).map_err(cannot("write", &self.path))?;
         failpoint(Failpoint::FileRenamed);

@@ -2,7 +2,8 @@
 //!
 //! It is an operating system lock on the file `LOCK`. A forked child process shares the open file, and with it the
 //! lock, until the child calls `exec`. So:
-//! - the parent unlocks the file explicitly. If it only closed the file, the child's copy would keep the directory locked;
+//! - the parent unlocks the file explicitly. If it only closed the file, the child's copy would keep the directory
+//!   locked;
 //! - the child never unlocks the file, because that would release the lock of the parent.
 
 use super::errors::{cannot, disk_fault};

@@ -189,8 +189,9 @@ impl RaftMember {
                 };
                 refused.map_or_else(|| Error::from(Reason::Closed), Error::from)
             })?;
-            // Hold elections back until the check below has shown that this member's directory is not
-            // a copy. Wait for one answer of openraft, after which its metrics have the membership.
+            // Hold elections back until the check below has shown that this member's directory is
+            // not a copy. Wait for one answer of openraft, after which its metrics have the
+            // membership.
             raft.runtime_config().elect(false);
             reversions.follow(raft.server_metrics());
             let _ = calls::current_vote(&raft).await;

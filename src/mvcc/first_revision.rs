@@ -34,7 +34,8 @@ pub(crate) fn hash_at_first_revision(first: u64) -> u128 {
     head_at(first).state_hash()
 }
 
-/// Makes the state in the data directory begin at the revision `first`, durably. Changes no state that is in use already.
+/// Makes the state in the data directory begin at the revision `first`, durably. Changes no state that is in use
+/// already.
 pub(crate) fn set_first_revision(dir: &Path, map_bytes: usize, first: u64) -> Result<(), Fault> {
     let state = Generations::open(dir)?.current();
     let store = Store::open(&state, map_bytes)?;

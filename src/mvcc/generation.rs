@@ -1,8 +1,9 @@
-//! Manages the directories that hold the states (LMDB environments) of a node, and the file that names the current state.
+//! Manages the directories that hold the states (LMDB environments) of a node, and the file that names the current
+//! state.
 //!
 //! A state is never replaced in place. LMDB can close an environment only after its last reader has ended, and loading
-//! a snapshot must not change the state that it replaces. Each state therefore has a numbered directory, and a small file
-//! names the current one.
+//! a snapshot must not change the state that it replaces. Each state therefore has a numbered directory, and a small
+//! file names the current one.
 //!
 //! ```text
 //! CURRENT          "state-000007 checksum"    replaced atomically
@@ -15,12 +16,12 @@
 //! Invariants
 //! - A state is complete and durable before `CURRENT` names it. `CURRENT` has a checksum, because a starting node
 //!   deletes all states but the named one: with a damaged name it would delete the current state.
-//! - A process never gives a new state a number that it has already used or found in the same data directory. A node can
-//!   still be deleting a state minutes after its shutdown. If a new node in the same process and directory reused the
-//!   number, the old node would delete the new node's state.
+//! - A process never gives a new state a number that it has already used or found in the same data directory. A node
+//!   can still be deleting a state minutes after its shutdown. If a new node in the same process and directory reused
+//!   the number, the old node would delete the new node's state.
 //! - Only one draft at a time is *published* (made the current state). The code that uses this module must ensure this.
-//! - A directory with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If the
-//!   node started with an empty state instead, the member would lack entries that it has acknowledged to its group.
+//! - A directory with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If
+//!   the node started with an empty state instead, the member would lack entries that it has acknowledged to its group.
 //! - `RESTORING` exists before the first restored file and is removed when all of them are durable. A node refuses a
 //!   directory that contains `RESTORING`.
 //! - `UNTRUSTED` is removed only after `CURRENT` names another state.
@@ -52,13 +53,13 @@ const LOG: &str = "raft";
 /// If the user has configured a separate directory for the log, the log is in its subdirectory `raft-log`.
 const OTHER_LOGS: [&str; 2] = ["raft.move", "raft-log"];
 
-/// The highest state number that this process has used in each data directory. A new node must not reuse a number while a
-/// stopped node may still be deleting the state with that number. This module cannot tell when the deletion ends, so it
-/// never removes an entry from this map. The entries are small.
+/// The highest state number that this process has used in each data directory. A new node must not reuse a number while
+/// a stopped node may still be deleting the state with that number. This module cannot tell when the deletion ends, so
+/// it never removes an entry from this map. The entries are small.
 static GIVEN: Mutex<VecMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(VecMap::new());
 
-/// Returns the counter with the highest state number that this process has used in a directory. The counter is raised to
-/// at least `found`, the highest number among the states that are in the directory now.
+/// Returns the counter with the highest state number that this process has used in a directory. The counter is raised
+/// to at least `found`, the highest number among the states that are in the directory now.
 fn numbers_above(dir: &Path, found: u64) -> Result<Arc<AtomicU64>, Fault> {
     let cannot = lmdb::cannot("open", dir);
     let real = dir.canonicalize().map_err(cannot)?;
@@ -255,8 +256,8 @@ impl Generations {
         self.dir.join(name(number))
     }
 
-    /// Checks that the current state exists. Only state 1 of a new node may be missing, and only if the data directory has
-    /// no other state.
+    /// Checks that the current state exists. Only state 1 of a new node may be missing, and only if the data directory
+    /// has no other state.
     fn check_current(&self) -> Result<(), Fault> {
         let path = self.current();
         let is_alone = || Ok::<_, Fault>(numbers(&self.dir)?.iter().all(|it| *it == FIRST));
@@ -320,7 +321,8 @@ impl RestoreDirectory {
         self.remove_mark()
     }
 
-    /// Cancels the restore and deletes its files. If this fails, `RESTORING` stays, so nodes still refuse the directory.
+    /// Cancels the restore and deletes its files. If this fails, `RESTORING` stays, so nodes still refuse the
+    /// directory.
     pub(crate) fn abandon(self) {
         let _ = self.clear().and_then(|()| self.remove_mark());
     }
@@ -349,9 +351,9 @@ fn remove_file(dir: &Path, name: &str) -> Result<(), Fault> {
     lmdb::sync_directory(dir)
 }
 
-/// Whether a file or directory of this name is part of a member's data. A new member and a restore treat a data directory
-/// without such names as empty. Except for `RESTORING` and `*.draft`, other names belong to the user or the file system
-/// (`lost+found`, `.snapshot`), and this module never reads, changes or deletes them.
+/// Whether a file or directory of this name is part of a member's data. A new member and a restore treat a data
+/// directory without such names as empty. Except for `RESTORING` and `*.draft`, other names belong to the user or the
+/// file system (`lost+found`, `.snapshot`), and this module never reads, changes or deletes them.
 fn is_of_member(text: &str) -> bool {
     [CURRENT, UNTRUSTED, LOG].contains(&text) || OTHER_LOGS.contains(&text) || parse(text).is_some()
 }
@@ -459,7 +461,8 @@ mod tests {
         Generations::open(dir.path()).unwrap();
     }
 
-    /// A node can delete its draft minutes after its shutdown, so a new node in the directory must not reuse the number.
+    /// A node can delete its draft minutes after its shutdown, so a new node in the directory must not reuse the
+    /// number.
     #[test]
     fn a_state_number_is_not_reused_when_one_process_reopens_the_directory() {
         let dir = tempfile::tempdir().unwrap();

@@ -14,10 +14,10 @@
 //! omits rows that are compacted but not deleted yet. It checks each row, and a damaged one is reported as a fault of
 //! this member.
 //!
-//! [`SnapshotLoader`] writes a stream to a new directory and trusts nothing in it. [`SnapshotParser`] checks each row and
-//! the trailer. At the end, the hashes of the rows must add up to the hash in the *head*, the row of the table `meta`
-//! that holds the state's counters. Only then does the loader return a [`Store`]. A directory that is not complete is
-//! never opened ([`Generations`](super::Generations)).
+//! [`SnapshotLoader`] writes a stream to a new directory and trusts nothing in it. [`SnapshotParser`] checks each row
+//! and the trailer. At the end, the hashes of the rows must add up to the hash in the *head*, the row of the table
+//! `meta` that holds the state's counters. Only then does the loader return a [`Store`]. A directory that is not
+//! complete is never opened ([`Generations`](super::Generations)).
 //!
 //! ```text
 //! bytes in pieces of any size ──▶ SnapshotParser::push ──▶ next ──▶ row ──▶ row ──▶ … ──▶ finish

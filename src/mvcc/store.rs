@@ -180,8 +180,8 @@ impl Store {
         Err(Fault::from_reason(Reason::TooManyRequests))
     }
 
-    /// Waits until all clones of the store and all views are dropped, so that the directory can be opened again. Returns
-    /// whether that happened within `limit`.
+    /// Waits until all clones of the store and all views are dropped, so that the directory can be opened again.
+    /// Returns whether that happened within `limit`.
     pub(crate) fn close(self, limit: Duration) -> bool {
         lmdb::close(self.env, limit)
     }

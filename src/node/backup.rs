@@ -294,8 +294,8 @@ impl Backup {
 
     /// Restores a backup into the data directory of a founder.
     ///
-    /// The directory must not contain data of a member. It is created if it does not exist. Other files in it, such as the
-    /// `lost+found` of a new volume, stay as they are.
+    /// The directory must not contain data of a member. It is created if it does not exist. Other files in it, such as
+    /// the `lost+found` of a new volume, stay as they are.
     ///
     /// When this call returns, the restored data survives a loss of power. If the restore is interrupted, a node
     /// refuses to start on the directory, and you can restore into the same directory again.

@@ -74,8 +74,8 @@ pub(crate) enum Entrance {
 pub struct NodeBuilder(pub(crate) NodeOptions);
 
 impl Node {
-    /// Returns a builder for a node that keeps its data in the directory `data_dir`. A directory holds one member, and stores
-    /// its identity: a node that is restarted on the same directory is the same member.
+    /// Returns a builder for a node that keeps its data in the directory `data_dir`. A directory holds one member, and
+    /// stores its identity: a node that is restarted on the same directory is the same member.
     ///
     /// ```
     /// use quorate::Node;
@@ -90,8 +90,8 @@ impl Node {
 }
 
 impl NodeBuilder {
-    /// Keeps the log in a directory of its own, and not in the data directory. Every write waits for a sync of the log. If
-    /// the log is on a separate disk, that sync does not have to wait for writes to the state's file.
+    /// Keeps the log in a directory of its own, and not in the data directory. Every write waits for a sync of the log.
+    /// If the log is on a separate disk, that sync does not have to wait for writes to the state's file.
     ///
     /// The first start ties the two directories to each other. From then on every start needs both. A start fails with
     /// [`Reason::BadOption`] and changes nothing if this option is missing, or if the directory is empty, belongs to
@@ -446,16 +446,16 @@ impl NodeBuilder {
     ///
     /// Pass the same addresses, including this node's own, on every founder. The first start waits until all founders
     /// are running. Later starts do not wait, and the group works as soon as a majority is running. At a later start the
-    /// addresses may be new, also all at once: a member is known by its directory, and finds the others through the list.
-    /// Until the group has answered its first request, it can still need each founder.
+    /// addresses may be new, also all at once: a member is known by its directory, and finds the others through the
+    /// list. Until the group has answered its first request, it can still need each founder.
     ///
     /// The addresses may also be in one string, separated by commas or spaces, as in an environment variable. Different
     /// spellings are recognized: `http://A:7401/` is `a:7401`, and `localhost` is 127.0.0.1.
     ///
-    /// A founder with an empty directory asks the other founders whether the group exists. So a founder that has lost its
-    /// data founds a second group (split brain) if it is the only founder, or if the others have lost their directories
-    /// too. To avoid that, switch from `form` to [`join`](Self::join) once the group has other members, and pass their
-    /// addresses. If the node then loses its data, it joins as a new member.
+    /// A founder with an empty directory asks the other founders whether the group exists. So a founder that has lost
+    /// its data founds a second group (split brain) if it is the only founder, or if the others have lost their
+    /// directories too. To avoid that, switch from `form` to [`join`](Self::join) once the group has other members, and
+    /// pass their addresses. If the node then loses its data, it joins as a new member.
     ///
     /// # Errors
     ///
@@ -465,14 +465,16 @@ impl NodeBuilder {
     /// - [`Reason::FoundersDiffer`] if another founder has another list, or the group exists and this node is
     ///   not a member of it.
     ///   Also if not all founders have [restored](crate::admin::Backup::restore) the same backup.
-    /// - [`Reason::IncarnationRefused`] if the group exists, but this member founded it with a different data directory.
-    ///   A member that has lost its data has also lost its votes, so it must not come back under the same id.
+    /// - [`Reason::IncarnationRefused`] if the group exists, but this member founded it with a different data
+    ///   directory. A member that has lost its data has also lost its votes, so it must not come back under the same
+    ///   id.
     /// - [`Reason::Unreachable`], with the addresses, if the other founders do not answer within
     ///   [`patience`](Self::patience). Also if this member needs a copy of the state for a repair, and no other member
     ///   sends a copy in that time.
-    /// - [`Reason::Corrupt`] if the data in the directory is damaged. If only the state is damaged, the error message says
-    ///   so, and the next start copies the state from another member.
-    /// - If the directory is in use or has another format, or the node cannot listen on its address.
+    /// - [`Reason::Corrupt`] if the data in the directory is damaged. If only the state is damaged, the error message
+    ///   says so, and the next start copies the state from another member.
+    /// - If the directory is in use or has another format, or the node cannot listen on its
+    ///   address.
     ///
     /// # Cancel safety
     ///
@@ -521,8 +523,8 @@ impl NodeBuilder {
     /// it with an empty directory in this way, and let it replace the old member.
     ///
     /// `seeds` are the addresses of members, written as for [`form`](Self::form). The address of this node may be among
-    /// them. A node whose directory already belongs to a member, founder or not, may have a new address. It uses the seeds
-    /// only to find members that have moved, or that have replaced those that it knows.
+    /// them. A node whose directory already belongs to a member, founder or not, may have a new address. It uses the
+    /// seeds only to find members that have moved, or that have replaced those that it knows.
     ///
     /// The node needs the same [`heartbeat`](Self::heartbeat) as the group. If the node has a
     /// [`group_name`](Self::group_name), the group must have that name. Before the Raft leader accepts the node, the
@@ -532,9 +534,9 @@ impl NodeBuilder {
     ///
     /// - [`Reason::BadAddress`] if an address is not `host:port`, or the Raft leader cannot connect to the advertised
     ///   address of this node within [`patience`](Self::patience).
-    /// - [`Reason::BadMembers`] if there is no seed, the directory holds a restored backup, a copy of the directory is in use
-    ///   by another member, or another process answers at this node's address. The address of a member that is down may
-    ///   be used again by its replacement.
+    /// - [`Reason::BadMembers`] if there is no seed, the directory holds a restored backup, a copy of the directory is
+    ///   in use by another member, or another process answers at this node's address. The address of a member that is
+    ///   down may be used again by its replacement.
     /// - [`Reason::FoundersDiffer`] if the group has another name, or was started with [`solo`](Self::solo) on an
     ///   address that others cannot connect to.
     /// - [`Reason::TimingDiffers`] if the group has another heartbeat.
@@ -543,8 +545,8 @@ impl NodeBuilder {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the node a moment later. The directory can be used again, and the node then gets the same
-    /// id.
+    /// Dropping the future stops the node a moment later. The directory can be used again, and the node then gets the
+    /// same id.
     ///
     /// ```
     /// # #[tokio::main]

@@ -37,8 +37,8 @@ pub(super) struct NodeHandler {
 #[derive(Clone, Debug)]
 enum Phase {
     /// The node has no member id yet, and refuses all calls. It reports its incarnation, the random number that
-    /// identifies its data directory. The leader compares this number with the one in the request to join, and so checks
-    /// that the advertised address leads to this node.
+    /// identifies its data directory. The leader compares this number with the one in the request to join, and so
+    /// checks that the advertised address leads to this node.
     Joining {
         incarnation: u64,
     },

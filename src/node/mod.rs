@@ -9,10 +9,10 @@
 //!
 //! A member has its own runtime, so it still answers heartbeats while the application blocks its own executor.
 //!
-//! [`Node::builder`] starts a node. The data directory holds the identity of the member, so a node that is started again
-//! on the same directory is the same member. [`Node::shutdown`] transfers the Raft leadership, and ends all threads, tasks
-//! and sockets of the node. Dropping a node ends its sessions, and is otherwise like a crash of its process. That is
-//! safe, because acknowledged writes are on the disk.
+//! [`Node::builder`] starts a node. The data directory holds the identity of the member, so a node that is started
+//! again on the same directory is the same member. [`Node::shutdown`] transfers the Raft leadership, and ends all
+//! threads, tasks and sockets of the node. Dropping a node ends its sessions, and is otherwise like a crash of its
+//! process. That is safe, because acknowledged writes are on the disk.
 //!
 //! Several nodes can run in one process, each with its own data directory.
 
@@ -214,7 +214,8 @@ impl Node {
     ///
     /// - If the node fails during the wait, the cause of that failure.
     /// - If so many voters refuse this node that the others cannot form a majority, the error that they return. Voters
-    ///   refuse a node whose directory belongs to another group, or whose [`heartbeat`](NodeBuilder::heartbeat) differs.
+    ///   refuse a node whose directory belongs to another group, or whose [`heartbeat`](NodeBuilder::heartbeat)
+    ///   differs.
     ///
     /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back. A
     /// member that is not ready five seconds after its start logs what it is waiting for.
@@ -616,7 +617,8 @@ async fn unless_failed<T>(
     }
 }
 
-/// The directory of the Raft log inside the data directory `data`. It is used unless `log_dir` is set.
+/// The directory of the Raft log inside the data directory `data`. It is used unless `log_dir` is
+/// set.
 fn log_directory(data: &Path) -> PathBuf {
     data.join("raft")
 }

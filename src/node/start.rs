@@ -118,8 +118,8 @@ impl NodeOptions {
             // The order matters. Lock the directory before anything in it is changed, and read the
             // identity of the member before any connection is answered.
             let dirs = MemberDirectories::new(self.dir(), self.log_dir.as_deref())?;
-            // Check that the data directory and the log directory belong together before locking. Locking
-            // creates a missing directory, and a refused start must change nothing.
+            // Check that the data directory and the log directory belong together before locking.
+            // Locking creates a missing directory, and a refused start must change nothing.
             dirs.check()?;
             let lock = Arc::new(lock_directory(self.dir()).await?);
             failpoint(Failpoint::StartLocked);
@@ -348,8 +348,8 @@ impl NodeOptions {
         }
     }
 
-    /// Opens the log, which is in the data directory or in a separate log directory. The log keeps the locks of both directories
-    /// until it is closed.
+    /// Opens the log, which is in the data directory or in a separate log directory. The log keeps the locks of both
+    /// directories until it is closed.
     async fn open_log(
         &mut self,
         dirs: &MemberDirectories,
@@ -368,8 +368,8 @@ impl NodeOptions {
         let log = LogStore::open(&files, segment_bytes)?;
         log.hold(Arc::new((Arc::clone(lock), own_lock)))?;
         dirs.count_start()?;
-        // Limit the log to an eighth of the disk that holds the log directory. The limit that the running member computes
-        // considers only the disk that holds the state, which may be larger.
+        // Limit the log to an eighth of the disk that holds the log directory. The limit that the running member
+        // computes considers only the disk that holds the state, which may be larger.
         if let Some(disk) = dirs.log_dir().and_then(lmdb::disk_space) {
             self.code.retention.bytes =
                 self.retention().bytes.min((disk.all / 8).max(2 * segment_bytes));
@@ -455,7 +455,8 @@ impl NodeOptions {
         Ok(Founders::of(founding, own))
     }
 
-    /// Returns this member's identity. Reads it from the data directory, or founds the group if that has not happened yet.
+    /// Returns this member's identity. Reads it from the data directory, or founds the group if that has not happened
+    /// yet.
     fn identify<'a>(
         &'a self,
         bootstrap: &'a BootstrapState,

@@ -40,8 +40,8 @@ impl Default for LevelOption {
 }
 
 impl LevelOption {
-    /// Fails if this member does not support the level of its data directory. This happens only in a simulation, where a
-    /// member can act as an older version. A real older version refuses the directory earlier, because of its format.
+    /// Fails if this member does not support the level of its data directory. This happens only in a simulation, where
+    /// a member can act as an older version. A real older version refuses the directory earlier, because of its format.
     pub(crate) fn check(self, found: Level) -> Result<(), Fault> {
         let highest = self.highest;
         match found > highest {

@@ -1,8 +1,8 @@
 //! The identity of this member, and the record of the members that founded the group.
 //!
 //! Both are written to the log once and never change. The *incarnation* is a random number that is generated when the
-//! data directory is created. A wiped directory gets a new incarnation, so its node cannot be mistaken for the old member,
-//! whose votes and acknowledgements it has forgotten.
+//! data directory is created. A wiped directory gets a new incarnation, so its node cannot be mistaken for the old
+//! member, whose votes and acknowledgements it has forgotten.
 //!
 //! A founder's id follows from the position of its address in the sorted list of founders, and is at most 1023. The id
 //! of a member that [joined](Joined) later is 1024 plus the log index of the last membership entry before it joined
@@ -252,7 +252,8 @@ impl Records {
         })
     }
 
-    /// Gives the directory another incarnation. Call this only while the directory belongs to no group.
+    /// Gives the directory another incarnation. Call this only while the directory belongs to no
+    /// group.
     pub(crate) fn set_incarnation<'a>(
         &'a mut self,
         log: &'a LogStore,

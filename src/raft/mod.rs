@@ -98,8 +98,8 @@ pub(crate) type ApplyResult = Option<Result<Applied, Reason>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) address: String,
-    /// A random number, drawn when the member's data directory was created. A new directory gets another number, so the group
-    /// notices if the member has lost its data.
+    /// A random number, drawn when the member's data directory was created. A new directory gets another number, so the
+    /// group notices if the member has lost its data.
     pub(crate) incarnation: u64,
 }
 

@@ -129,7 +129,8 @@ impl ReplicaFiles {
     }
 
     /// Replaces the member by the data of the backup file, which has the revision `last`. Returns
-    /// the new state, which begins at `first`, and the directory in which the member's files are kept.
+    /// the new state, which begins at `first`, and the directory in which the member's files are
+    /// kept.
     pub(crate) fn replace(
         &self,
         last: u64,

@@ -169,8 +169,8 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// As for `autopilot`, if an option, the directory or the port is at fault. [`Replica::started`]
-    /// returns the other errors.
+    /// As for `autopilot`, if an option, the directory or the port is at fault.
+    /// [`Replica::started`] returns the other errors.
     ///
     /// # Cancel safety
     ///
@@ -432,7 +432,8 @@ impl Replica {
     }
 
     /// Offers the vote to the replicas that stay, because this process may be killed before its
-    /// shutdown. The client goes on. A replica with a durable directory returns, and keeps its vote.
+    /// shutdown. The client goes on. A replica with a durable directory returns, and keeps its
+    /// vote.
     pub(crate) fn begin_drain(&self) {
         if !self.0.is_directory_durable {
             self.0.roster.begin_drain();

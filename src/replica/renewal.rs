@@ -214,8 +214,8 @@ impl<'a> RecordTask<'a> {
         Ok(true)
     }
 
-    /// Rule 17: while the group had no permit, one of its replicas may have founded a recovered group on
-    /// a promoted standby. The old primary's record would not show that.
+    /// Rule 17: while the group had no permit, one of its replicas may have founded a recovered
+    /// group on a promoted standby. The old primary's record would not show that.
     async fn compare_timelines(
         &self,
         leader: &MemberContext,

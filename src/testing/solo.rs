@@ -6,8 +6,8 @@ use crate::node::NodeOptions;
 use crate::recipes::Config;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Starts a service that is alone in a temporary directory, and waits until it is ready. It opens no
-/// port, reads no variable, and ends with the runtime of the test.
+/// Starts a service that is alone in a temporary directory, and waits until it is ready. It opens
+/// no port, reads no variable, and ends with the runtime of the test.
 ///
 /// # Errors
 ///

@@ -22,8 +22,8 @@ pub use crate::util::world::network::{Io, Port, World};
 pub use crate::util::world::workers::{give_way, stall};
 use std::sync::{Arc, OnceLock};
 
-/// The callbacks with which a test injects faults. The test can act at [failpoints](Failpoint), which are named places in the
-/// code, and can enable [mutants](Mutant), which are deliberate defects.
+/// The callbacks with which a test injects faults. The test can act at [failpoints](Failpoint), which are named places
+/// in the code, and can enable [mutants](Mutant), which are deliberate defects.
 pub trait Hook: Send + Sync + 'static {
     /// Called when the member that is running now reaches `failpoint`.
     fn failpoint(&self, failpoint: Failpoint);

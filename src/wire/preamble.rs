@@ -27,8 +27,8 @@
 //! A [level](crate::api::level) is a version number of the log, storage and message formats. The handshake agrees on a
 //! level, and neither side then sends a format that a higher level adds.
 //!
-//! An *incarnation* is a random number that identifies a data directory. If a member loses its directory and starts with an
-//! empty one, it has a new incarnation, and the other members refuse its connections.
+//! An *incarnation* is a random number that identifies a data directory. If a member loses its directory and starts
+//! with an empty one, it has a new incarnation, and the other members refuse its connections.
 //!
 //! Invariants
 //! - The callee keeps no state for a caller until it has read the preamble and checked the limit for this kind of

@@ -79,8 +79,8 @@ fn names() -> Vec<String> {
     tasks.filter_map(|task| name(task.unwrap()).ok()).collect()
 }
 
-/// Dropping a node acts like a crash: no acknowledged write is lost, and the directory can be opened again as soon as the
-/// threads of the node have ended.
+/// Dropping a node acts like a crash: no acknowledged write is lost, and the directory can be opened again as soon as
+/// the threads of the node have ended.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_node_can_be_started_again() {
     let dir = tempfile::tempdir().unwrap();

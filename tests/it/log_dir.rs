@@ -1,5 +1,5 @@
-//! The log in a directory of its own: directories that do not belong together are refused and stay as they are, and the log
-//! can be moved. `src/raft/directories/mod.rs` has the steps whose interruption these tests build by hand.
+//! The log in a directory of its own: directories that do not belong together are refused and stay as they are, and the
+//! log can be moved. `src/raft/directories/mod.rs` has the steps whose interruption these tests build by hand.
 
 use crate::bad_input::{builder, refused};
 use crate::kit::addresses;

@@ -1,5 +1,5 @@
-//! A service changes its mode, its directory or its store, or is restored. It keeps its own data, and
-//! its tokens rise.
+//! A service changes its mode, its directory or its store, or is restored. It keeps its own data,
+//! and its tokens rise.
 
 use crate::kit::free_address;
 use quorate::admin::Backup;

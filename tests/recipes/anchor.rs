@@ -152,7 +152,8 @@ async fn recipes_go_on_in_a_recovered_group_although_the_lost_one_was_ahead_of_i
     check.await;
 }
 
-/// Kills two of three replicas, ends all faults, and gives `survivor` time to found a recovered group.
+/// Kills two of three replicas, ends all faults, and gives `survivor` time to found a recovered
+/// group.
 async fn outlive(group: &Group, anchor: &MemoryAnchor, survivor: usize) {
     group.kill((survivor + 1) % 3).await;
     group.kill((survivor + 2) % 3).await;

@@ -40,7 +40,8 @@ async fn a_run_causes_at_most_two_saves_and_a_save_reads_no_data() {
     assert!(anchor.bytes_read() - read < size / 4);
 }
 
-/// Lets a daily job run, loses all replicas after `wait`, and returns what the recovered group knows.
+/// Lets a daily job run, loses all replicas after `wait`, and returns what the recovered group
+/// knows.
 async fn outcome_after_loss(retries: u32, wait: Duration) -> RunOutcome {
     let group = start(&MemoryAnchor::default(), 1, DAY, retries).await;
     group.run_for(5 * SECOND).await;

@@ -69,7 +69,8 @@ const PREEMPTED: u64 = 100;
 const BETWEEN_PREEMPTED: u64 = 8;
 
 impl Failpoints {
-    /// Failpoints for members with directories in `root`. The variable `MUTANTS` names the mutants to enable.
+    /// Failpoints for members with directories in `root`. The variable `MUTANTS` names the mutants
+    /// to enable.
     pub fn new(dice: Dice, net: Net, book: Book, root: &Path, setup: &Setup) -> Self {
         let dirs = (0..setup.members).map(|index| dir(root, index)).collect();
         let mutants = enabled_mutants();

@@ -311,7 +311,8 @@ pub fn find_again(mutants: &[(Mutant, u64)]) -> Vec<Option<String>> {
     found.into_inner().unwrap()
 }
 
-/// Searches for the first seed, of a simulation or a recording, that finds a mutant. Returns the seed and the violation.
+/// Searches for the first seed, of a simulation or a recording, that finds a mutant. Returns the seed and the
+/// violation.
 pub fn find(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
     let found = Mutex::new(None::<(u64, String)>);
     on_all_processors(1, seeds, |seed, processor| {

@@ -168,7 +168,8 @@ impl Nemesis {
         let mut failpoints = Failpoint::ALL.to_vec();
         // Only replicas reach these.
         failpoints.retain(|failpoint| !crate::replicas::FAILPOINTS.contains(failpoint));
-        // The variables `MIX` and `FAILPOINTS` limit the faults of a run that searches for a mutant.
+        // The variables `MIX` and `FAILPOINTS` limit the faults of a run that searches for a
+        // mutant.
         let named =
             |list: &str, it: &dyn Debug| list.split(',').any(|name| name == format!("{it:?}"));
         if let Ok(only) = std::env::var("MIX") {

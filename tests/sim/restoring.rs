@@ -2,9 +2,9 @@
 //! state.**
 //!
 //! The changes that a restore makes to the disk are recorded. Then, after each change, and for each way in which a disk
-//! can lose data, the directory is set to what it would have held. A node in that directory must refuse to start, or have all
-//! restored data, or find a directory in which nothing was begun. If the restore had returned, all data must be there;
-//! otherwise the backup can be restored again.
+//! can lose data, the directory is set to what it would have held. A node in that directory must refuse to start, or
+//! have all restored data, or find a directory in which nothing was begun. If the restore had returned, all data must
+//! be there; otherwise the backup can be restored again.
 
 use crate::book::Book;
 use crate::dice::Dice;

@@ -89,7 +89,8 @@ pub fn run(seed: u64) -> Report {
     run.report()
 }
 
-/// Error texts contain paths and are sent to clients, so two runs are only equal if their directories have the same name.
+/// Error texts contain paths and are sent to clients, so two runs are only equal if their directories have the same
+/// name.
 fn dir(seed: u64) -> tempfile::TempDir {
     let mut dir = tempfile::Builder::new();
     match std::env::var(DIRECTORY) {

@@ -411,7 +411,8 @@ fn cannot(what: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::from(error).context(format!("cannot {what} {}", path.display()))
 }
 
-/// A directory that is removed again if this process has created it, and nothing was restored into it.
+/// A directory that is removed again if this process has created it, and nothing was restored into
+/// it.
 struct NewDirectory<'a>(Option<&'a Path>);
 
 impl<'a> NewDirectory<'a> {

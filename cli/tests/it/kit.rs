@@ -288,7 +288,8 @@ impl Group {
         self.members[at].process.as_ref().unwrap().signal(signal);
     }
 
-    /// Starts a member again with its directory, and waits until it is ready, which needs a majority.
+    /// Starts a member again with its directory, and waits until it is ready, which needs a
+    /// majority.
     pub fn restart(&mut self, at: usize) {
         self.kill(at);
         self.spawn(at);

@@ -1,5 +1,5 @@
-//! Generates the Rust types and the descriptors from the definitions in `etcd/proto`, into the directory that its argument names.
-//! `make generate ONLY=etcd-messages` runs it.
+//! Generates the Rust types and the descriptors from the definitions in `etcd/proto`, into the directory that its
+//! argument names. `make generate ONLY=etcd-messages` runs it.
 
 use prost::Message;
 use std::path::{Path, PathBuf};

@@ -252,7 +252,8 @@ impl Flags {
         Ok(flags)
     }
 
-    /// `docker --env-file` keeps quotes. In a directory or a name, they would begin an empty member.
+    /// `docker --env-file` keeps quotes. In a directory or a name, they would begin an empty
+    /// member.
     fn check_quotes(&self) -> Result<(), Failure> {
         for (name, ..) in MEMBER {
             if self.text(name).is_some_and(|value| value.starts_with(['"', '\''])) {

@@ -19,9 +19,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
 const MEMBER_NAME: &str = "member.quorate.internal";
-/// The file in the data directory that has the members' addresses, one a line. A node with damaged data fetches a copy from
-/// another member during its start. It cannot read the list of members from that data, so it trusts the hosts in this
-/// file until it has started.
+/// The file in the data directory that has the members' addresses, one a line. A node with damaged data fetches a copy
+/// from another member during its start. It cannot read the list of members from that data, so it trusts the hosts in
+/// this file until it has started.
 const FILE: &str = "PEERS";
 /// The policy cannot be watched, so a member reads it at this interval.
 const PAUSE: Duration = Duration::from_millis(500);

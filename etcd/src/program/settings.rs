@@ -151,8 +151,8 @@ impl NodeSettings {
     }
 }
 
-/// A builder with the directories and names. They pass through [`NodeOptions`], which refuses a comment or a variable that was
-/// left in one of them. `seeds` are the members of a group that the node joins.
+/// A builder with the directories and names. They pass through [`NodeOptions`], which refuses a comment or a variable
+/// that was left in one of them. `seeds` are the members of a group that the node joins.
 fn named_builder(
     flags: &Flags,
     name: &str,

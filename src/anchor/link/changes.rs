@@ -149,7 +149,8 @@ impl AnchorLink {
     }
 }
 
-/// Adds the `changes` that follow `saved_state` without a gap. The others are older, or of other groups.
+/// Adds the `changes` that follow `saved_state` without a gap. The others are older, or of other
+/// groups.
 fn merged(
     saved_state: SavedState,
     mut changes: Vec<(AnchorChange, StoredForm)>,

@@ -685,8 +685,9 @@ impl AnchorRules {
     }
 }
 
-/// What the id of a group shares with the ids of the groups recovered from it. The lease ids of sessions depend
-/// on nothing else of a group's id, so a recovered group recognizes the sessions of its predecessors.
+/// What the id of a group shares with the ids of the groups recovered from it. The lease ids of
+/// sessions depend on nothing else of a group's id, so a recovered group recognizes the sessions of
+/// its predecessors.
 pub(crate) fn family_of(group: u128) -> u64 {
     (group >> 64) as u64 ^ group as u64
 }

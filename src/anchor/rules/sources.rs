@@ -76,7 +76,8 @@ pub(crate) fn tail(reason: ClaimReason, saved: Option<DataPosition>, group: u128
     }
 }
 
-/// What a recovered group does with the deadlines of leases, if [`choose_source`] has accepted its data.
+/// What a recovered group does with the deadlines of leases, if [`choose_source`] has accepted its
+/// data.
 pub(crate) fn lease_deadlines(reason: ClaimReason, record: &AnchorRecord) -> LeaseDeadlines {
     match reason {
         ClaimReason::NeededVoter | ClaimReason::Closed => LeaseDeadlines::Keep,

@@ -64,7 +64,8 @@ impl AnchorRules {
         }
     }
 
-    /// The replica reads the old primary, so only a replica of the new one may found a recovered group.
+    /// The replica reads the old primary, so only a replica of the new one may found a recovered
+    /// group.
     pub(super) fn note_later_timeline(&mut self) {
         if mutant(Mutant::OldPrimaryFounds) {
             return;

@@ -14,7 +14,8 @@ use tracing::{Event, Level, Subscriber, info, warn};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::{Layer, Registry};
 
-/// The warnings of all tests in this process. To find its own warnings, a test filters by a unique directory or address.
+/// The warnings of all tests in this process. To find its own warnings, a test filters by a unique directory or
+/// address.
 pub(crate) fn warnings() -> &'static Records {
     static WARNINGS: LazyLock<Records> = LazyLock::new(|| {
         let records = Records::up_to(Level::WARN);

@@ -127,8 +127,8 @@ impl LocalMember {
         (!known.is_empty() && !address::is_same(&known, &node.address)).then_some(known)
     }
 
-    /// Fails if `caller` has this member's own directory, or if another process with the caller's directory answers at the
-    /// caller's previous address.
+    /// Fails if `caller` has this member's own directory, or if another process with the caller's directory answers at
+    /// the caller's previous address.
     async fn check_not_copied(&self, caller: &Presence) -> Result<(), Error> {
         check_not_twins(caller, &self.presence())?;
         let Some(previous) = self.moved(caller) else { return Ok(()) };

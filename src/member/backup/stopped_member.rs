@@ -49,8 +49,8 @@ use std::time::Duration;
 const FLUSH_BYTES: usize = 16 << 20;
 /// The timeout for closing the log or the tables. Closing waits until nothing else uses them, and nothing should.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
-/// The number of attempts to lock a directory, and the pause between attempts. Retries are needed because the threads of a
-/// node that has just stopped may still hold the lock.
+/// The number of attempts to lock a directory, and the pause between attempts. Retries are needed because the threads
+/// of a node that has just stopped may still hold the lock.
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
 
@@ -73,8 +73,8 @@ impl StoppedMember {
         map_bytes: usize,
     ) -> Result<Self, Fault> {
         let dirs = MemberDirectories::new(dir, log_dir)?;
-        // Check that the directory holds a member before locking it, because locking would create a missing directory and a
-        // lock file. Check again under the locks, when nothing can change.
+        // Check that the directory holds a member before locking it, because locking would create a missing directory
+        // and a lock file. Check again under the locks, when nothing can change.
         find_files(dir, &dirs)?;
         let locks = (lock(dir)?, dirs.log_dir().map(lock).transpose()?);
         let files = find_files(dir, &dirs)?;
@@ -96,8 +96,8 @@ impl StoppedMember {
         Ok(Self { dir: dir.to_owned(), generations, store, log, map_bytes })
     }
 
-    /// Passes the backup to `send` in pieces of about `chunk_bytes`, and releases the directories. Ends early when `go_on`
-    /// or `send` returns false.
+    /// Passes the backup to `send` in pieces of about `chunk_bytes`, and releases the directories. Ends early when
+    /// `go_on` or `send` returns false.
     pub(crate) fn back_up(
         self,
         chunk_bytes: usize,

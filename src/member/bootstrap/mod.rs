@@ -28,8 +28,8 @@
 //! - If two founders have different lists of founders, both fail, no matter which of them sends its request first.
 //! - Both also fail if they begin with different states, for example if only one has restored a backup. The log of the
 //!   new group does not contain the restored state, so the members' states would differ for ever.
-//! - A founder is refused if its incarnation differs from the one in the record, which means that its data directory was
-//!   replaced. It can neither found a second group nor vote under its old id. While all other founders are down it
+//! - A founder is refused if its incarnation differs from the one in the record, which means that its data directory
+//!   was replaced. It can neither found a second group nor vote under its old id. While all other founders are down it
 //!   waits, because only their record can tell it that the group already exists.
 //! - If a founder does not answer within the time limit, the error names it.
 
@@ -569,8 +569,8 @@ impl BootstrapState {
         Some(BootstrapRecord::new(&self.founders.name, founders, self.founders.first_state()))
     }
 
-    /// Fails if a founder that answers `Empty` has another incarnation than in the record: its data directory was replaced
-    /// during the bootstrap. Also fails if a founder holds a different record.
+    /// Fails if a founder that answers `Empty` has another incarnation than in the record: its data directory was
+    /// replaced during the bootstrap. Also fails if a founder holds a different record.
     fn check_empty(
         &self,
         own: &BootstrapRecord,

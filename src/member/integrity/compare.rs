@@ -26,8 +26,8 @@
 //!   position all come from the wrong state.
 //!
 //! Invariants
-//! - A member that differs marks its directory before it fails, so that no later start opens the state. If the disk does
-//!   not answer, it fails without the mark.
+//! - A member that differs marks its directory before it fails, so that no later start opens the state. If the disk
+//!   does not answer, it fails without the mark.
 //! - A member that differs fails like any faulty member: it stops applying entries, refuses reads, and leaves Raft.
 
 use super::repair::DistrustReason;
@@ -166,8 +166,8 @@ async fn isolate(local: &LocalMember, membership: &Membership, reason: Reason) {
     local.state.fail(Fault::from_reason(reason));
 }
 
-/// Marks the directory as untrusted if this member has failed because of damaged tables and the group has another voter.
-/// Returns whether the next start will repair the state.
+/// Marks the directory as untrusted if this member has failed because of damaged tables and the group has another
+/// voter. Returns whether the next start will repair the state.
 pub(crate) fn mark_damaged(local: &LocalMember) -> BoxFuture<'_, bool> {
     Box::pin(async move {
         if !local.state.check().is_err_and(|fault| fault.is_of_tables()) {

@@ -9,8 +9,8 @@
 //! and the node would wait for ever.
 //!
 //! A joining node opens its port before it asks to join. The leader recognizes it by its *incarnation*, the random
-//! number that identifies its data directory. The node sends that number both in its request and in the handshake on its
-//! port. The check reports a wrong address in two ways:
+//! number that identifies its data directory. The node sends that number both in its request and in the handshake on
+//! its port. The check reports a wrong address in two ways:
 //!
 //! - [`Reason::BadAddress`] can be temporary: a host name may not resolve yet, or the network may be slow. The node
 //!   retries its request until its own timeout, and the leader retries the connection for a while.

@@ -95,7 +95,8 @@ impl<'a> RowSizes<'a> {
         sort_by_key(&mut spare, |(age, ..)| *age);
         let mut room = bytes_max.saturating_sub(self.needed);
         let mut left_out = BTreeSet::new();
-        // With a gap in its history, a process would take an older value for the last known good value.
+        // With a gap in its history, a process would take an older value for the last known good
+        // value.
         let mut ended = BTreeSet::new();
         for (_, series, SpareKey { key, bytes, .. }) in spare {
             if bytes <= room && !ended.contains(series) {

@@ -6,8 +6,8 @@
 //!
 //! The check runs before a start, not when the options are read, because the program may expand variables in between.
 //!
-//! Invariant: if a member's directories already exist, leftovers in their paths or in its names cause
-//! only a warning. Quotes around a path or a group name are always refused.
+//! Invariant: if a member's directories already exist, leftovers in their paths or in its names
+//! cause only a warning. Quotes around a path or a group name are always refused.
 
 use super::values::QUOTES;
 use super::{NodeOptions, bad_option, fields};
@@ -29,8 +29,8 @@ impl NodeOptions {
     /// Fails if an option contains a leftover. Only warns if the value may already be in use.
     pub(super) fn check_leftovers(&self) -> Result<()> {
         let is_member = has_any(self.data_dir.as_deref(), OF_DATA_DIRECTORY);
-        // A member that ran with the value `"data"` has its files in `data`. So whatever the directory
-        // `"data"` holds, it is not that member.
+        // A member that ran with the value `"data"` has its files in `data`. So whatever the
+        // directory `"data"` holds, it is not that member.
         for field in ["data_dir", "log_dir", "group_name"] {
             self.report(field, in_quotes, false)?;
         }
@@ -77,7 +77,8 @@ fn in_path(text: &str) -> Option<&'static str> {
     if UNSET.iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Some("leave the value empty to unset the option, or put ./ before the path");
     }
-    // systemd writes `%h`, and Windows `%HOME%`. The `%2F` in a build server's directory is intended.
+    // systemd writes `%h`, and Windows `%HOME%`. The `%2F` in a build server's directory is
+    // intended.
     if has_variable(text, '%') {
         return Some(VARIABLE);
     }

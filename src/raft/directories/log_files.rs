@@ -32,7 +32,8 @@ pub(super) fn has_log(dir: &Path) -> Result<bool, Fault> {
     Ok(!names(dir)?.is_empty())
 }
 
-/// Copies the log in `from` into the directory `to`. Replaces what an interrupted copy has left there.
+/// Copies the log in `from` into the directory `to`. Replaces what an interrupted copy has left
+/// there.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<(), Fault> {
     remove(to)?;
     lmdb::make_directory(to)?;
@@ -44,8 +45,8 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<(), Fault> {
     lmdb::sync_directory(to)
 }
 
-/// Whether the log in `old` can be removed without losing data: `new` must be a different directory that contains a log,
-/// with an identical copy of each log file in `old`.
+/// Whether the log in `old` can be removed without losing data: `new` must be a different directory that contains a
+/// log, with an identical copy of each log file in `old`.
 pub(super) fn is_copied(old: &Path, new: &Path) -> Result<bool, Fault> {
     let copies = names(new)?;
     if copies.is_empty() || old.canonicalize().ok() == new.canonicalize().ok() {

@@ -1,5 +1,5 @@
-//! Finds the log of a member, in its data directory or in a *log directory* of its own, and refuses directories that do not
-//! belong together. With a wrong or empty log the member would forget votes and acknowledged entries.
+//! Finds the log of a member, in its data directory or in a *log directory* of its own, and refuses directories that do
+//! not belong together. With a wrong or empty log the member would forget votes and acknowledged entries.
 //!
 //! ```text
 //! data directory                                             log directory
@@ -10,8 +10,8 @@
 //! ```
 //!
 //! The two [link files](log_link) pair the directories: both hold the same random token, and a count of the member's
-//! starts. quorate 0.1.0 does not support log directories, but it refuses a data directory in which `raft` is a file, so it
-//! cannot start with an empty log by mistake.
+//! starts. quorate 0.1.0 does not support log directories, but it refuses a data directory in which `raft` is a file,
+//! so it cannot start with an empty log by mistake.
 //!
 //! To *move* the log, the operator renames `raft` to `raft.move` and changes the option `log_dir`. A changed option
 //! alone never moves anything. To set up a new log directory or to move the log, the starting member takes these steps,
@@ -27,8 +27,8 @@
 //!
 //! Invariants
 //! - A log is opened only after `raft` refers to it and `raft.move` is gone. So a start that is interrupted during
-//!   these steps has appended nothing, and the next start can repeat them. It recognizes the half-prepared log directory
-//!   by the token in `raft.new`.
+//!   these steps has appended nothing, and the next start can repeat them. It recognizes the half-prepared log
+//!   directory by the token in `raft.new`.
 //! - An old log is removed only after a comparison with its copy.
 //! - Each start increments the count in `OWNER` first, and then in `raft`. So the count in `OWNER` equals that in
 //!   `raft`, or is one higher. Any other difference means that one directory is an older copy.
@@ -69,7 +69,8 @@ pub(crate) struct MemberDirectories {
     log_dir: Option<PathBuf>,
 }
 
-/// Where the log is: `Inside` the data directory if `raft` (or `raft.move`) is a directory, `Outside` if it is a link file.
+/// Where the log is: `Inside` the data directory if `raft` (or `raft.move`) is a directory, `Outside` if it is a link
+/// file.
 #[derive(Debug)]
 enum LogPlace {
     Inside,
@@ -200,8 +201,8 @@ impl MemberDirectories {
         Err(refusal(format!("{why}. {IF_LOST}")))
     }
 
-    /// Checks that no other member uses the log directory. If `is_move` is set, the directory may contain the files from an
-    /// interrupted copy of this member's log.
+    /// Checks that no other member uses the log directory. If `is_move` is set, the directory may contain the files
+    /// from an interrupted copy of this member's log.
     fn check_unused(&self, is_move: bool) -> Result<(), Fault> {
         let Some(log_dir) = &self.log_dir else { return Ok(()) };
         let (data, log) = (self.data.display(), log_dir.display());
@@ -226,7 +227,8 @@ impl MemberDirectories {
         )))
     }
 
-    /// The token in `raft.new`, if an earlier start was interrupted while it set up the log directory.
+    /// The token in `raft.new`, if an earlier start was interrupted while it set up the log
+    /// directory.
     fn pending_token(&self) -> Result<Option<u128>, Fault> {
         Ok(LogLink::read(&self.data.join(NEW))?.map(|link| link.token))
     }
@@ -273,8 +275,8 @@ impl MemberDirectories {
         )))
     }
 
-    /// Refuses a data directory whose state has applied entries, but which has neither `raft` nor `raft.move`: its log is
-    /// lost. Call this before a new log directory is set up for it. The caller holds the lock of the data directory.
+    /// Refuses a data directory whose state has applied entries, but which has neither `raft` nor `raft.move`: its log
+    /// is lost. Call this before a new log directory is set up for it. The caller holds the lock of the data directory.
     pub(crate) fn check_log_is_not_lost(&self, map_bytes: usize) -> Result<(), Fault> {
         let (None, None) = self.places()? else { return Ok(()) };
         let Some(state) = Generations::find_current(&self.data)? else { return Ok(()) };
@@ -307,7 +309,8 @@ impl MemberDirectories {
                 log_files::rename(&self.data.join(COPY), &self.data.join(RAFT))?;
             }
             (Some(LogPlace::Inside) | None, _, None) => {}
-            // An earlier start may have crashed between the rename to `raft` and the sync of the directory, so sync now.
+            // An earlier start may have crashed between the rename to `raft` and the sync of the directory, so sync
+            // now.
             (Some(_), _, _) => lmdb::sync_existing_names(&self.data)?,
         }
         if let Some(old) = &old {
@@ -321,15 +324,16 @@ impl MemberDirectories {
         Ok(self.log_dir.is_some().then(|| self.files()))
     }
 
-    /// The log directory that the log is moved out of. `None` if the old log is in the data directory, or if the old log
-    /// directory no longer belongs to this member.
+    /// The log directory that the log is moved out of. `None` if the old log is in the data directory, or if the old
+    /// log directory no longer belongs to this member.
     fn old_log_dir(old: &LogPlace) -> Result<Option<&Path>, Fault> {
         let LogPlace::Outside(link) = old else { return Ok(None) };
         let owner = LogLink::read(&link.log_dir.join(OWNER))?;
         Ok(owner.filter(|owner| owner.token == link.token).map(|_| link.log_dir.as_path()))
     }
 
-    /// Pairs `log_dir` with the data directory by writing both link files. If `from` is given, copies the log from there.
+    /// Pairs `log_dir` with the data directory by writing both link files. If `from` is given, copies the log from
+    /// there.
     fn set_up(&self, log_dir: &Path, from: Option<&Path>) -> Result<(), Fault> {
         let token = self.pending_token()?.unwrap_or_else(random_u128);
         let link = LogLink::new(token, 0, &resolve(&self.data)?, log_dir);
@@ -343,7 +347,8 @@ impl MemberDirectories {
     }
 
     /// Increments the count of starts in both link files, and records the current paths. Call this before the member
-    /// writes entries or votes, so that any directory copy without those writes has a lower count and is seen as outdated.
+    /// writes entries or votes, so that any directory copy without those writes has a lower count and is seen as
+    /// outdated.
     pub(crate) fn count_start(&self) -> Result<(), Fault> {
         let Some(log_dir) = &self.log_dir else { return Ok(()) };
         let Some(last) = LogLink::read(&self.data.join(RAFT))? else { return Ok(()) };
@@ -370,7 +375,8 @@ impl MemberDirectories {
                 self.data.display()
             ))),
             (None, None) => {
-                // There is no log. Run `check` without `log_dir` anyway, to fail if a log directory was passed as `data`.
+                // There is no log. Run `check` without `log_dir` anyway, to fail if a log directory was passed as
+                // `data`.
                 Self { data: self.data.clone(), log_dir: None }.check().map(|()| None)
             }
             (Some(_), _) => {
@@ -381,7 +387,8 @@ impl MemberDirectories {
     }
 }
 
-/// The extra files that must keep existing if a member uses a log directory: both link files, and that directory's lock file.
+/// The extra files that must keep existing if a member uses a log directory: both link files, and that directory's lock
+/// file.
 pub(crate) fn known_files(data: &Path, log_dir: &Path) -> [KnownFile; 3] {
     let (link, owner) = (data.join(RAFT), log_dir.join(OWNER));
     [KnownFile::any_at(&link), KnownFile::any_at(&owner), KnownFile::lock_of(log_dir)]

@@ -6,11 +6,11 @@
 //!                                                                       └─▶ discarded/        is deleted
 //! ```
 //!
-//! A log directory of its own is treated in the same way. A retired directory is a complete data directory, which `quorate
-//! recover` can read.
+//! A log directory of its own is treated in the same way. A retired directory is a complete data directory, which
+//! `quorate recover` can read.
 //!
-//! Invariant: `retiring` exists in the data directory from before the first rename until after the last. So the next start
-//! recognizes an interrupted retirement, and completes it without deleting anything.
+//! Invariant: `retiring` exists in the data directory from before the first rename until after the last. So the next
+//! start recognizes an interrupted retirement, and completes it without deleting anything.
 
 use super::log_files::{remove, rename};
 use crate::error::Fault;
@@ -36,8 +36,8 @@ pub(crate) enum Disposal {
     Delete,
 }
 
-/// Empties the directories of a stopped member. Returns the directory that has its files now, if they are kept. The caller
-/// holds the lock of the data directory.
+/// Empties the directories of a stopped member. Returns the directory that has its files now, if they are kept. The
+/// caller holds the lock of the data directory.
 pub(crate) fn retire(
     data: &Path,
     log_dir: Option<&Path>,

@@ -213,8 +213,8 @@ impl LogStore {
         failed.unwrap_or_else(|| self.inner.writer.cause())
     }
 
-    /// Drops this handle, then waits until all clones are dropped and the writer thread has ended, so that the directory
-    /// can be opened again. Returns whether that happened within `limit`.
+    /// Drops this handle, then waits until all clones are dropped and the writer thread has ended, so that the
+    /// directory can be opened again. Returns whether that happened within `limit`.
     pub(crate) fn close(self, limit: Duration) -> bool {
         let ended = Arc::clone(&self.inner.ended);
         drop(self);
@@ -304,8 +304,8 @@ impl LogStore {
         })
     }
 
-    /// Keeps `what` alive until the writer thread ends. Used for the lock of the data directory: if the lock were released
-    /// earlier, another process could open the log while this thread still writes to it.
+    /// Keeps `what` alive until the writer thread ends. Used for the lock of the data directory: if the lock were
+    /// released earlier, another process could open the log while this thread still writes to it.
     pub(crate) fn hold(&self, what: Arc<dyn Send + Sync>) -> Result<(), Fault> {
         self.submit(&mut self.shared(), |_| LogJob::Hold { what }).map(drop)
     }

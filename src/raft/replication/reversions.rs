@@ -1,8 +1,8 @@
 //! Decides when a leader counts a follower again whose log has lost acknowledged entries.
 //!
-//! Such a *reversion* shows that the follower's directory was put back to an older state. The follower
-//! may also have forgotten a vote in a later term. If this leader counted it, the follower could be
-//! in the majorities of two leaders.
+//! Such a *reversion* shows that the follower's directory was put back to an older state. The
+//! follower may also have forgotten a vote in a later term. If this leader counted it, the follower
+//! could be in the majorities of two leaders.
 //!
 //! A candidate stores its term before it asks for votes, and then refuses earlier leaders. So if
 //! every other voter still accepts this leader after the reversion, no such vote exists. A majority

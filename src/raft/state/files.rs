@@ -32,8 +32,8 @@ impl State {
         self.held.lock().ignore_poison().clone()
     }
 
-    /// Returns the directory's lock, which the caller keeps while it changes `CURRENT` or `UNTRUSTED`. Without the lock, a
-    /// thread of a dropped node could change them after another node has opened the directory.
+    /// Returns the directory's lock, which the caller keeps while it changes `CURRENT` or `UNTRUSTED`. Without the
+    /// lock, a thread of a dropped node could change them after another node has opened the directory.
     pub(super) fn lock_for_change(&self) -> Result<Option<Arc<DirectoryLock>>, Fault> {
         // Clone the lock first, and check afterwards that the state is open. `take_apart` works in the opposite order:
         // it closes the state, then empties `self.held`. So if the check passes, the clone holds the lock.

@@ -151,7 +151,8 @@ pub(crate) struct State {
     /// damaged LMDB page crashes the process meanwhile, the restarted node finds the marker and checks all pages first.
     /// Without the marker, it would apply the same entries, read the same page, and crash again.
     starting: Mutex<Option<ScanMarker>>,
-    /// The lock of the data directory. It is held until this state is closed, so that no other node opens the directory.
+    /// The lock of the data directory. It is held until this state is closed, so that no other node opens the
+    /// directory.
     held: Mutex<Option<Arc<DirectoryLock>>>,
     /// The log that the applied entries come from. They are flushed into the tables only after the log has them on the
     /// disk.
@@ -380,8 +381,8 @@ impl State {
                 state.generations.distrust(&content)
             })
         };
-        // Write the mark on the flush thread. That thread releases the directory's lock only after its queued jobs, so the
-        // directory is still locked during the write.
+        // Write the mark on the flush thread. That thread releases the directory's lock only after its queued jobs, so
+        // the directory is still locked during the write.
         self.send_to_disk(FlushJob::Run(Arc::clone(self), replying(done, mark)))?;
         result.await.unwrap_or_else(|_| Err(self.cause()))
     }
@@ -539,8 +540,8 @@ impl State {
     /// Prepares to receive a snapshot: frees disk space by removing states that were replaced earlier. While the
     /// returned guard lives, a running defragmentation stops at its next step, and no new one begins.
     pub(crate) fn begin_receiving(&self) -> CountGuard {
-        // Take the guard before the snapshot's directory is created: a defragmentation that creates its directory later sees
-        // the guard and stops.
+        // Take the guard before the snapshot's directory is created: a defragmentation that creates its directory later
+        // sees the guard and stops.
         let receiving = self.flush_recorder.receiving();
         if let Err(fault) = self.generations.remove_older() {
             let error = Error::from(fault);
@@ -656,8 +657,8 @@ impl State {
         let version = self.version.swap(None);
         let held = self.held.lock().ignore_poison().take();
         if let Some((flusher, lock)) = flusher.as_ref().zip(held) {
-            // Let the flush thread release the directory's lock after its queued jobs, which may still write. If the lock
-            // were released here, another node could open the directory before those jobs are done.
+            // Let the flush thread release the directory's lock after its queued jobs, which may still write. If the
+            // lock were released here, another node could open the directory before those jobs are done.
             drop(flusher.send(FlushJob::Free(lock)));
         }
         (applier, flusher, version.map(|version| version.store()))

@@ -462,7 +462,8 @@ async fn installing_a_snapshot_fails_after_the_state_is_shut_down() {
     assert!(Store::open(&current, 256 << 20).unwrap().close(Duration::from_secs(5)));
 }
 
-/// The flush thread of a dropped node still finishes its jobs. No other node may open the directory until they are done.
+/// The flush thread of a dropped node still finishes its jobs. No other node may open the directory until they are
+/// done.
 #[tokio::test]
 async fn a_dropped_node_keeps_its_directory_locked_until_the_flush_thread_is_done() {
     let (dir, state) = empty_state();
@@ -476,8 +477,8 @@ async fn a_dropped_node_keeps_its_directory_locked_until_the_flush_thread_is_don
     }
 }
 
-/// The threads of a dropped node still finish their jobs. Another node may have opened the directory meanwhile, so those
-/// jobs must not change which state the file `CURRENT` names.
+/// The threads of a dropped node still finish their jobs. Another node may have opened the directory meanwhile, so
+/// those jobs must not change which state the file `CURRENT` names.
 #[tokio::test]
 async fn a_queued_snapshot_is_not_installed_after_its_node_is_dropped() {
     let (dir, state, loaded) = state_and_loaded();

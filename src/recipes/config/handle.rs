@@ -454,8 +454,9 @@ impl<T: Serialize> Config<T> {
     ///
     /// [`WrongType`](Reason::WrongType) or [`ValueRefused`](Reason::ValueRefused) if `value` or the stored value does not
     /// decode, or fails the check. For the stored value a retry cannot succeed: `current` returns the revision of the
-    /// last known good value, not that of the key's last write. Overwrite the stored value with [`replace`](Self::replace).
-    /// [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor lacks it.
+    /// last known good value, not that of the key's last write. Overwrite the stored value with
+    /// [`replace`](Self::replace). [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor
+    /// lacks it.
     ///
     /// # Cancel safety
     ///

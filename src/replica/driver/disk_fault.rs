@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Invariants
-//! - The replica's port stays closed. Its directory may be the only one that has a write, so the other
-//!   replicas must treat it like a crashed process, and not like an empty one.
+//! - The replica's port stays closed. Its directory may be the only one that has a write, so the
+//!   other replicas must treat it like a crashed process, and not like an empty one.
 //! - Until the test write has succeeded, the driver does not touch the disk, which may hang.
 
 use super::ReplicaDriver;
@@ -127,7 +127,8 @@ impl ReplicaDriver {
         };
         match opened {
             Ok(()) => self.log.lacks_disk(None),
-            // The threads of the old member may still hold the directory, and a repair needs a group.
+            // The threads of the old member may still hold the directory, and a repair needs a
+            // group.
             Err(error) => self.give_up_disk(error).boxed().await,
         }
     }

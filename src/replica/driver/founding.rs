@@ -22,8 +22,8 @@
 //! read the saved state ─▶ stop the member ─▶ read its log ─▶ swap the record ─▶ restore ─▶ found alone
 //! ```
 //!
-//! - The member's files are set aside before a recovered group can serve. So a restart cannot give the
-//!   old group its majority back while its permit lasts.
+//! - The member's files are set aside before a recovered group can serve. So a restart cannot give
+//!   the old group its majority back while its permit lasts.
 //! - A claim that a crash interrupts is never continued. The record then expires.
 
 use super::{ReplicaDriver, now};
@@ -187,8 +187,8 @@ impl ReplicaDriver {
         self.found(group, state, LeaseDeadlines::Restart, Some(founders)).boxed().await
     }
 
-    /// Founds a recovered group in place of `old`, alone and with this replica's own data. The other replicas
-    /// recognize the recovered group by its id, and join it.
+    /// Founds a recovered group in place of `old`, alone and with this replica's own data. The
+    /// other replicas recognize the recovered group by its id, and join it.
     async fn refound(&mut self, old: GroupOrigin, revision: u64, tail: Tail) -> Result<()> {
         self.set_route(RelayRoute::None);
         let data = self.read_log(LogRead { tail, saved: None }).await?;

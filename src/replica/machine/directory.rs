@@ -15,8 +15,8 @@
 //!   without the files, or the replica has an anchor and cannot read them: [`after_disk_fault`].
 //! - The directory has a restored backup, and the replica enters a group or founds one from other
 //!   data. These files count as foreign.
-//! - The replica founds a recovered group, or closes the anchor's record. A restart must not give the old
-//!   group its vote back.
+//! - The replica founds a recovered group, or closes the anchor's record. A restart must not give
+//!   the old group its vote back.
 //! - A replica with an anchor has left its group at a shutdown, so its data is outdated.
 //!
 //! A replica with an anchor later deletes all but the three newest of them, and no foreign ones.

@@ -144,7 +144,8 @@ pub(super) fn copies_without_majority(
 }
 
 impl MajorityLoss<'_> {
-    /// The founding of a recovered group, if an operator has asked and this replica has the newest log.
+    /// The founding of a recovered group, if an operator has asked and this replica has the newest
+    /// log.
     pub(super) fn recovered_group(&self, seen: &Observed<'_>) -> Option<ReplicaStep> {
         let group = self.lost.group;
         let has_log = seen.own.member.as_ref().is_some_and(|own| own.last_entry.is_some());
@@ -156,7 +157,8 @@ impl MajorityLoss<'_> {
         Some(ReplicaStep::Found(FoundingReason::Survivor { group, first_revision, tail }))
     }
 
-    /// The first revision of a recovered group, or why none can be founded and what an operator can do.
+    /// The first revision of a recovered group, or why none can be founded and what an operator can
+    /// do.
     pub(super) fn recovered_revision(&self, seen: &Observed<'_>) -> Result<u64, String> {
         if let Some(error) = &seen.probe.other_version {
             return Err(error.to_string());
@@ -395,7 +397,8 @@ impl Claim {
         choose_source(&self.old.record, own, position)
     }
 
-    /// The directory may have been put back to an older state, so its log is compared with the record.
+    /// The directory may have been put back to an older state, so its log is compared with the
+    /// record.
     fn compared_record(&self) -> Option<&AnchorRecord> {
         // The comparison is a second guard, which would hide these mutants from the simulation.
         if mutant(Mutant::RevertedDirectoryCounts) {

@@ -1,7 +1,8 @@
 //! The phases of a replica, each with its data and timers. A change of the phase resets them.
 //!
 //! This file only measures. The rules that use the measurements are in
-//! [`founding`](super::founding), [`directory`](super::directory) and [`readiness`](super::readiness).
+//! [`founding`](super::founding), [`directory`](super::directory) and
+//! [`readiness`](super::readiness).
 
 use super::observed::Observed;
 use crate::anchor::objects::{DataPosition, RecordPhase};

@@ -55,7 +55,8 @@ pub(super) fn is_awaiting_vote(seen: &Observed<'_>, instruction: Option<Instruct
 }
 
 /// Whether the application may read from the member of a replica with an anchor. It would otherwise
-/// open its configurations from a foreign or outdated directory. In an outage, no check is possible.
+/// open its configurations from a foreign or outdated directory. In an outage, no check is
+/// possible.
 pub(super) fn may_use_member(seen: &Observed<'_>, rules: &AnchorRules) -> bool {
     let cannot_check = seen.record_error.is_some() || seen.probe.unanchored_leader().is_some();
     if seen.own.member.is_none() || seen.has_joined() || cannot_check {
@@ -123,8 +124,8 @@ pub(super) fn by_record(
     }
     // The rollout would delete a process whose group this replica cannot see.
     if unserved.is_abandoned && seen.probe.other_version.is_none() {
-        // If the saved state lacks saved writes, the rollout could delete the last directory that has
-        // them.
+        // If the saved state lacks saved writes, the rollout could delete the last directory that
+        // has them.
         let is_due = holds && take_turn(&mut unserved.next_release, seen.now, rules.period());
         return is_due.then_some(ReplicaStep::ReleaseIfSaved);
     }

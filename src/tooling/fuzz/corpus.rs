@@ -29,8 +29,8 @@ const CORPUS_BYTES_MAX: u64 = 300 * 1024;
 type Seeds = Vec<(String, Vec<u8>)>;
 type MakeSeeds = fn() -> Seeds;
 
-/// Resolves a path relative to the root of the repository. A published package lacks the directories `tests` and `fuzz`, so
-/// the tests that need them return early there.
+/// Resolves a path relative to the root of the repository. A published package lacks the directories `tests` and
+/// `fuzz`, so the tests that need them return early there.
 fn path(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(path)
 }

@@ -1,4 +1,5 @@
-//! Provides a temporary directory for the fuzz targets that need a disk. Each thread has one directory for all its runs.
+//! Provides a temporary directory for the fuzz targets that need a disk. Each thread has one directory for all its
+//! runs.
 
 use std::cell::OnceCell;
 use std::fs;

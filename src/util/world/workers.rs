@@ -12,8 +12,8 @@
 //!
 //! Invariants
 //! - When a worker is dropped, it first handles its queued messages, as it does outside a simulation.
-//! - A worker is suspended in the middle of its work only at a sync or a `Failpoint`, where it holds no lock that another
-//!   thread needs.
+//! - A worker is suspended in the middle of its work only at a sync or a `Failpoint`, where it holds no lock that
+//!   another thread needs.
 #![cfg_attr(not(feature = "sim"), allow(unreachable_pub))]
 
 use super::network::{self, EnteredWorld, World};

@@ -12,7 +12,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// The data directory of a group of one that holds [`keys`], each with the value [`value_of`] it, after a clean shutdown.
+/// The data directory of a group of one that holds [`keys`], each with the value [`value_of`] it, after a clean
+/// shutdown.
 struct Directory(TempDir);
 
 impl Directory {

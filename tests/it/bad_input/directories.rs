@@ -46,7 +46,8 @@ async fn a_directory_cannot_be_opened_by_a_second_process() {
     node.shutdown().await.unwrap();
 }
 
-/// After a refused start, or after the node was dropped, the directory is free as soon as the node's threads have ended.
+/// After a refused start, or after the node was dropped, the directory is free as soon as the node's threads have
+/// ended.
 #[tokio::test]
 async fn a_directory_can_be_opened_after_its_node_was_dropped() {
     let dir = tempfile::tempdir().unwrap();
@@ -161,7 +162,8 @@ async fn members_whose_data_directories_are_exchanged_keep_the_ids_of_the_direct
     trio.shutdown().await;
 }
 
-/// The directory of a solo node can start with `form()`, but the directory of a group member cannot start with `solo()`.
+/// The directory of a solo node can start with `form()`, but the directory of a group member cannot start with
+/// `solo()`.
 #[tokio::test]
 async fn a_solo_data_directory_is_accepted_by_form_and_a_group_data_directory_is_refused_by_solo() {
     let dir = tempfile::tempdir().unwrap();

@@ -194,8 +194,8 @@ fn is_unreachable(result: Result<Node>, others: [&String; 2]) {
     }
 }
 
-/// Restarts one founder with a wiped directory: while the others run, while they are down, and after one of them is back.
-/// The wiped founder never votes and never founds a second group.
+/// Restarts one founder with a wiped directory: while the others run, while they are down, and after one of them is
+/// back. The wiped founder never votes and never founds a second group.
 async fn wiped(member: usize) {
     let mut trio = Nodes::calm().await;
     let (group, id) = (trio.group(), member as u64 + 1);

@@ -6,10 +6,11 @@
 //!      └── those that did not fire ◀── restarts with others ───┴── brought into rare situations
 //! ```
 //!
-//! Most failpoints are reached all the time. For the others, each round creates the situations that lead to them: a member
-//! misses so much of the log that it needs a snapshot, or the transfer of that snapshot times out; a leader writes
-//! entries that no other member gets; the leadership is moved; leases expire; history is compacted, and files are defragmented; the state of a
-//! member is damaged and marked as untrusted. The test fails if a failpoint did not fire in both ways.
+//! Most failpoints are reached all the time. For the others, each round creates the situations that lead to them: a
+//! member misses so much of the log that it needs a snapshot, or the transfer of that snapshot times out; a leader
+//! writes entries that no other member gets; the leadership is moved; leases expire; history is compacted, and files
+//! are defragmented; the state of a member is damaged and marked as untrusted. The test fails if a failpoint did not
+//! fire in both ways.
 
 use super::check::check;
 use crate::kit::process::failpoints::KILL;
@@ -28,8 +29,8 @@ const DEALT: usize = 12;
 /// These are only reached when a group is founded, so each member is first started with one of them.
 const BOOTSTRAP_FAILPOINTS: [Failpoint; 3] =
     [Failpoint::LogWritesRecord, Failpoint::MvccMembership, Failpoint::StartFounded];
-/// Only the first leader of a group reaches this one, once. So it has a group of its own, in which no other failpoint fires
-/// first.
+/// Only the first leader of a group reaches this one, once. So it has a group of its own, in which no other failpoint
+/// fires first.
 const LEADER_FAILPOINT: Failpoint = Failpoint::LevelRaised;
 /// Only replicas and the tools for their anchor reach these failpoints, and this test runs neither.
 const OF_REPLICAS: [Failpoint; 14] = [
@@ -128,7 +129,8 @@ impl Run {
         Self { group, action, dice, left, dealt, fired, long_pauses: 0, holds_work: false, members }
     }
 
-    /// Founds a group whose first leader reaches [`LEADER_FAILPOINT`]. Returns how often that happened.
+    /// Founds a group whose first leader reaches [`LEADER_FAILPOINT`]. Returns how often that
+    /// happened.
     fn found_and_lead(mut self) -> BTreeMap<Failpoint, u64> {
         self.left.clear();
         (0..3).for_each(|member| self.start(member, &[LEADER_FAILPOINT]));

@@ -1,4 +1,5 @@
-//! Data directories with files that do not belong to quorate, such as the root of a new volume or a directory in a repository.
+//! Data directories with files that do not belong to quorate, such as the root of a new volume or a directory in a
+//! repository.
 
 use crate::bad_input::{builder, refused};
 use crate::kit::addresses;

@@ -69,8 +69,9 @@ impl Anchored {
         replicas
     }
 
-    /// Kills the replica on directory 0, writes `key/1` to `key/3`, and kills the other two. The store
-    /// loses these writes, so that only the directories 1 and 2 have them. Returns the id of the group.
+    /// Kills the replica on directory 0, writes `key/1` to `key/3`, and kills the other two. The
+    /// store loses these writes, so that only the directories 1 and 2 have them. Returns the id of
+    /// the group.
     async fn crash_with_unsaved_writes(&self) -> u128 {
         let mut replicas = self.start().await;
         let client = replicas[1].client();

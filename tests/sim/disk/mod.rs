@@ -1,7 +1,7 @@
 //! A simulated disk that loses unsynced data when the power fails.
 //!
-//! The files are real, in a directory in memory. For each member there is also a [`model`] of its disk, which gets every
-//! change and knows what was synced. At a power loss the model computes what is left.
+//! The files are real, in a directory in memory. For each member there is also a [`model`] of its disk, which gets
+//! every change and knows what was synced. At a power loss the model computes what is left.
 //!
 //! ```text
 //! write, rename, … ──▶ the file, and the model      sync ──▶ only the model

@@ -45,7 +45,8 @@ impl Run {
         self.hide_group(&recovered, &new);
     }
 
-    /// The standby names a group whose replicas restart, after a recovered group has given higher tokens.
+    /// The standby names a group whose replicas restart, after a recovered group has given higher
+    /// tokens.
     fn returning_group(&mut self) {
         let old = self.found_with_timeline();
         let standby = self.lagging_standby();

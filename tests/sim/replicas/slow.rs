@@ -22,8 +22,8 @@ const SYNC_MAX: Duration = Duration::from_millis(500);
 /// The defaults of `Autopilot` and `App`.
 const PERMIT: Duration = Duration::from_secs(30);
 const TTL: Duration = Duration::from_secs(5);
-/// In heartbeats: five permits. A recovered group waits for one or two, and each joiner needs several
-/// calls of the store and several connections.
+/// In heartbeats: five permits. A recovered group waits for one or two, and each joiner needs
+/// several calls of the store and several connections.
 const RECOVERY_BEATS: u64 = 750;
 /// For how long a holder has to keep its lock: two times to live.
 const STEADY: Duration = Duration::from_secs(10);

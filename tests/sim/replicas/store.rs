@@ -142,7 +142,8 @@ impl Store {
         self.late.clear();
     }
 
-    /// Whether the record has a saved position, by which a recovered group would miss the saved state.
+    /// Whether the record has a saved position, by which a recovered group would miss the saved
+    /// state.
     pub fn counts_saves(&self) -> bool {
         self.saved().is_some()
     }

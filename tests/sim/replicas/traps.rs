@@ -1,7 +1,7 @@
 //! Faults at the failpoints of founding and replacement.
 //!
-//! A process that is killed at a failpoint still runs until the end of the step. Its network is cut at the failpoint, and its
-//! directory is copied there, so that nothing counts that it does later.
+//! A process that is killed at a failpoint still runs until the end of the step. Its network is cut at the failpoint,
+//! and its directory is copied there, so that nothing counts that it does later.
 
 use crate::book::Book;
 use crate::dice::{Delay, Dice};

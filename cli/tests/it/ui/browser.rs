@@ -152,8 +152,8 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Chromium ends its helper processes when the pipe closes. They would otherwise write into the directory while it
-        // is removed.
+        // Chromium ends its helper processes when the pipe closes. They would otherwise write into the directory while
+        // it is removed.
         self.process.stdin = None;
         while self.messages.recv_timeout(PATIENCE).is_ok() {}
     }

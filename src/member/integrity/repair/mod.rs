@@ -1,8 +1,8 @@
 //! Repairs a state that is not trusted: replaces it with the state of another member, before the node starts. A state
 //! is not trusted if its hash differs from the group's, or if its bytes have changed on the disk.
 //!
-//! Two files in the data directory control the repair: `UNTRUSTED` marks the state as not trusted, and `CURRENT` names the
-//! directory of the state in use.
+//! Two files in the data directory control the repair: `UNTRUSTED` marks the state as not trusted, and `CURRENT` names
+//! the directory of the state in use.
 //!
 //! ```text
 //! UNTRUSTED names members ─▶ ask each: at which log index is your state? ─▶ does this log continue from there?

@@ -14,8 +14,9 @@
 //! calls without holding them, and that number doubles with each such failure.
 //!
 //! Invariants
-//! - A write is held until the latest group commit ends (at most [`COMMIT_WAIT_MAX`]), and then for at most twice as long as
-//!   that commit took. If it had a single caller and no other call has arrived, the caller's next write is not held.
+//! - A write is held until the latest group commit ends (at most [`COMMIT_WAIT_MAX`]), and then for at most twice as
+//!   long as that commit took. If it had a single caller and no other call has arrived, the caller's next write is not
+//!   held.
 //! - If the future of a call is dropped while its writes are held, those writes are never appended.
 
 use crate::raft::calls;
@@ -150,8 +151,8 @@ impl GroupCommit {
         self.0.0.lock().ignore_poison()
     }
 
-    /// Passes writes to openraft. Keep the `InGroupCommit` guard until they are answered. `None` means that openraft has
-    /// ended, and that nothing was appended.
+    /// Passes writes to openraft. Keep the `InGroupCommit` guard until they are answered. `None` means that openraft
+    /// has ended, and that nothing was appended.
     pub(crate) async fn append(
         &self,
         raft: &Raft,

@@ -378,9 +378,9 @@ impl State {
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
         self.check_disk_space(limits, bytes.saturating_sub(free))?;
         let dir = DraftDirectory { path: self.generations.draft(), _receiving: None };
-        // The directories of states are numbered in ascending order, and a state can only replace one with a lower number.
-        // So check for an incoming snapshot only now that the copy's directory has its number. A snapshot that begins
-        // after this check gets a higher number, and can still be installed once the copy is current.
+        // The directories of states are numbered in ascending order, and a state can only replace one with a lower
+        // number. So check for an incoming snapshot only now that the copy's directory has its number. A snapshot that
+        // begins after this check gets a higher number, and can still be installed once the copy is current.
         self.check_copy(source)?;
         let map_bytes = limits.map_bytes.unwrap_or(self.map_bytes);
         let store = source.clone();

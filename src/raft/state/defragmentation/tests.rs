@@ -371,9 +371,9 @@ async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_insta
     drop((recording, source));
     assert!(state.store().unwrap().is(&state.view().unwrap().store()));
 
-    // A snapshot is received but not installed yet, so defragmentation must refuse. The copy would get a higher directory
-    // number than the snapshot. A state can only replace one with a lower number, so the snapshot could no longer be
-    // installed.
+    // A snapshot is received but not installed yet, so defragmentation must refuse. The copy would get a higher
+    // directory number than the snapshot. A state can only replace one with a lower number, so the snapshot could no
+    // longer be installed.
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
     assert!(matches!(state.defragment(&FAST).await, Err(DefragmentError::Snapshot)));
     state.swap(installed).await.unwrap();

@@ -1,7 +1,7 @@
 //! Kills or pauses this process at armed failpoints.
 //!
-//! Each failpoint is armed by a word of the environment, `FAILPOINT:PASSES:HOW`, and fires once, after that many passes. Only
-//! the thread that reaches the failpoint is paused, for so many milliseconds; all others keep running.
+//! Each failpoint is armed by a word of the environment, `FAILPOINT:PASSES:HOW`, and fires once, after that many
+//! passes. Only the thread that reaches the failpoint is paused, for so many milliseconds; all others keep running.
 //!
 //! A group can also tell its members to defragment their files early, which otherwise happens after a month of writes.
 //!
@@ -44,9 +44,9 @@ const EARLY: DefragmentTuning = DefragmentTuning {
     ..Tuning::SHIPPED.defragmentation
 };
 
-/// Arms the failpoints of this process. To reach them, the member flushes at each check and has small
-/// caches and short times, unlike in production. So it gets a hook and that tuning only if it has
-/// failpoints or mutants, or if `make stress ONLY=crash` has set `HOOK`.
+/// Arms the failpoints of this process. To reach them, the member flushes at each check and has
+/// small caches and short times, unlike in production. So it gets a hook and that tuning only if it
+/// has failpoints or mutants, or if `make stress ONLY=crash` has set `HOOK`.
 pub(super) fn arm(words: &str, shrinks_early: bool) {
     let is_set = |name| std::env::var_os(name).is_some();
     if words.is_empty() && !is_set("MUTANTS") && !is_set("HOOK") {

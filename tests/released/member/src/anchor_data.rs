@@ -27,7 +27,8 @@ pub(crate) const CREATED: &str = "anchor-created";
 /// A key and its value.
 pub(crate) const FIRST_VALUE: (&str, &str) = ("api/limit", "10");
 pub(crate) const GROUP_NAME: &str = "anchored";
-/// The shortest permit for the default heartbeat, because a recovered group has to wait for its end.
+/// The shortest permit for the default heartbeat, because a recovered group has to wait for its
+/// end.
 pub(crate) const PERMIT: Duration = Duration::from_secs(6);
 
 /// What a client of the released version has read just before the end of the group.

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// Leaves a group of one that was shut down, a killed one with a log directory, and a killed group of
-/// three with its backup.
+/// Leaves a group of one that was shut down, a killed one with a log directory, and a killed group
+/// of three with its backup.
 pub(crate) async fn write(dir: &Path) -> Result<(), Box<dyn Error>> {
     let node = start_solo(dir).await?;
     level::risen(&node).await;

@@ -1,5 +1,5 @@
-//! Makes the data that exists since format level 3: the directories of replicas, with users, a token,
-//! the deadline of a long lease, and the records of recipes.
+//! Makes the data that exists since format level 3: the directories of replicas, with users, a
+//! token, the deadline of a long lease, and the records of recipes.
 //!
 //! Passwords and tokens need a build with `--features quorate/auth`.
 

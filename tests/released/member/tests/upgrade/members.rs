@@ -88,7 +88,8 @@ fn a_rolling_restart_converts_the_group_into_replicas_that_replace_wiped_members
     for stop in [Stop::Shutdown, Stop::Kill] {
         let steps = [0, 1, 2].map(|member| (member, Version::Replica));
         let mut group = roll("converted into replicas", stop, &steps);
-        // A group that did not replace its voters would lose its majority with the second directory.
+        // A group that did not replace its voters would lose its majority with the second
+        // directory.
         for member in 0..3 {
             group.stop(member, stop);
             std::fs::remove_dir_all(group.dir(member)).unwrap();

@@ -221,7 +221,7 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: Option<u64>) -> Res
         is_interrupted = false;
     }
     if is_interrupted {
-        tracing::warn!(dir = %data.display(), "a refounding was interrupted: the replica restores its copy");
+        tracing::warn!(dir = %data.display(), "a refounding was interrupted: the replica restores its data");
         drop(lock);
         let gap = match clock {
             Some(clock) => gap(inspect(&path, &|| true)?.revision.get(), clock)?,

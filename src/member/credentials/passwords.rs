@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// The first byte of a stored hash. It stands for the parameters in [`derive`]. The salt and the hash follow.
+/// The first byte of a stored hash. It stands for the parameters in [`derive()`]. The salt and the hash follow.
 const VERSION: u8 = 1;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;

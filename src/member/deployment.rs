@@ -5,8 +5,8 @@
 //! the core can skip each branch that has one.
 //!
 //! The member of a *replica* has one, which `src/replica/deployment.rs` implements. Through it the
-//! replica manages the membership, and ties the group to its *anchor*, an external store. Nothing
-//! else in `member` or `raft` knows either.
+//! replica manages the membership, and ties the group to its *anchor*, an external store. The rest
+//! of `member` and `raft` imports nothing from `replica` or `anchor`.
 //!
 //! The methods get parts of the member back as arguments, so this file alone may name parts in
 //! higher rows of the picture in `ARCHITECTURE.md`.

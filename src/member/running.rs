@@ -228,7 +228,7 @@ impl RaftMember {
             }
             let mut tasks = Tasks::default();
             if awaits_first_founder {
-                // Replicas must elect long before they would give the founding up.
+                // Replicas abandon a founding without a leader, so they must elect well before that.
                 let head_start =
                     if local.manages_members() { timing.patience() } else { HEAD_START };
                 tasks.spawn(allow_elections_after(head_start, local.raft.clone()));

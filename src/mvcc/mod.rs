@@ -11,7 +11,8 @@
 //!                                       LMDB
 //! ```
 //!
-//! Each command that changes a key creates a revision. An empty group (cluster) is at revision 1. The table `latest`
+//! Each command that changes a key creates a revision. In the example below, the group begins at revision 1.
+//! The table `latest`
 //! contains the current state of each key. The table `ev` contains the history as changes, and each change also
 //! contains the key's previous state. The *position* 2.0 stands for change 0 of revision 2. The table `gone` has the
 //! position of the last change of each deleted key:

@@ -67,6 +67,8 @@ mod saving;
 mod shared;
 mod stored_group;
 
+#[cfg(test)]
+pub(crate) use member_files::ReplicaFiles;
 pub use options::Autopilot;
 pub use stored_group::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};
 

@@ -36,7 +36,7 @@ async fn on_own_runtime(anchor: Arc<AnchorLink>, client: Client) -> Option<KeysA
     client.run_blocking(move || keys_of_backup(&saved_state)).await.ok()?.ok().map(Arc::new)
 }
 
-/// Returns `Some(None)` for a new service, and `None` if the saved state may lack saved writes.
+/// Returns `Some(None)` for a new service, and `None` if the anchor may have lost saved writes.
 pub(super) async fn complete_saved_state(anchor: &AnchorLink) -> Option<Option<Bytes>> {
     // A store that has never answered must not delay a read of the member's own data.
     anchor.rules().record()?;

@@ -69,7 +69,7 @@ async fn end_wait(
             .hint("replicas on a copy of its store have to wait for their permit"));
     }
     out.note(
-        "warning: if a group still runs, and is only cut off from the store, this makes two leaders \
+        "warning: if a group still runs, and is only cut off from the store, this makes a split brain \
          until its permit ends. So does a remote client that still holds a lock",
     );
     let spinner = crate::progress::spinner("checking that the record is not renewed");

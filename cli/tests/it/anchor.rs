@@ -235,7 +235,7 @@ async fn an_operator_ends_the_wait_for_a_long_permit_unless_the_group_runs() {
         replica.stderr_line("serves requests");
         replica
     };
-    service.run("anchor end-wait").exits(0, "two leaders");
+    service.run("anchor end-wait").exits(0, "split brain");
     let replica = start();
     service.run("config set mode 1 --no-wait").ok();
     service.run("anchor end-wait").exits(6, "the group serves");

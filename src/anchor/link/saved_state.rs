@@ -101,7 +101,7 @@ impl AnchorLink {
     }
 
     /// Brings the saved state to at least the position of `new`. Never replaces a newer one. The
-    /// last saved state of a group replaces one of the same position, which may lack the sessions.
+    /// final save of a closing group replaces one of the same position, which may lack the sessions.
     /// Returns the version of its write, if it has written and the store tells that.
     pub(crate) fn store_saved_state<'a>(
         &'a self,
@@ -120,7 +120,7 @@ impl AnchorLink {
                 return Ok(None);
             }
             let saved_state = match opened.as_ref().filter(|old| old.position == new.position) {
-                // The stored one may be a last saved state, so only its seal may change.
+                // The stored one may be the final save of a closed group, so only its seal may change.
                 Some(old) if !is_last && self.keys.is_seal_outdated(level) => old,
                 Some(_) if !is_last => return Ok(None),
                 _ => new,

@@ -165,8 +165,8 @@ pub(crate) struct SeenRecord {
     outranked: Option<Instant>,
     /// When the replica's leader has first reported a later permit than this record covers.
     surpassed: Option<Instant>,
-    /// Set if the replica has read the saved state since this record: the group of that state, if
-    /// there is one.
+    /// Set once the replica has read the saved state after this record: its group, or `None` if
+    /// the store has none.
     saved_state: Option<Option<RecordedGroup>>,
     /// Whether the replica has learned of a later timeline than the one of this read.
     is_superseded: bool,

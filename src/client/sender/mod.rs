@@ -14,8 +14,8 @@
 //!
 //! Invariants
 //! - No call takes longer than its timeout. The stub of a remote member ends the call itself. A call to a member in
-//!   this process is dropped at the deadline. The default timeout of a service begins with its
-//!   [`first_group`].
+//!   this process is dropped at the deadline. Under `App`, a request without its own timeout first waits until the
+//!   service has a group ([`first_group`]).
 //! - Timers belong to the client's runtime, so the application can await a request on any executor. Once that runtime
 //!   has ended, every request fails with [`Reason::Closed`] at once.
 //! - Retries are limited to a fraction of the requests, so that clients do not overload a group that is in trouble.

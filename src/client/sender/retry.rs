@@ -116,8 +116,8 @@ impl WriteRetry {
         if !has_id {
             return left;
         }
-        // The anchor is slow. Each attempt also waits until the writes since the previous attempt are saved, so short
-        // attempts would never be enough.
+        // The write is applied, but not saved. A retry also waits until all newer writes are saved, so short attempts
+        // would never be enough.
         if self.not_saved.is_some() {
             return left;
         }
@@ -167,13 +167,13 @@ impl WriteRetry {
         }
         // A member in this process rejects a batch at once if it knows no Raft leader, but lets a single write wait for
         // one. So a write from such a batch goes alone without a pause.
-        let is_returned = failed_in == FailedIn::Batch
+        let was_refused_unsent = failed_in == FailedIn::Batch
             && self.target == CallTarget::Local
             && !self.may_have_applied
             && !awaits_anchor;
         // An outage of the anchor holds up many writes for long. They must not use up the retry budget and the ids
         // that locks need, which work without the anchor. So they pay nothing, and release their ids where that is safe.
-        let pause = match is_returned || awaits_anchor {
+        let pause = match was_refused_unsent || awaits_anchor {
             true => self.backoff.next(),
             false => budgeted_pause(&mut self.backoff, left, budget),
         };
@@ -182,7 +182,10 @@ impl WriteRetry {
         if !has_time_after(self.target, pause, left) {
             return self.fail(error);
         }
-        WriteDecision::Retry { pause: if is_returned { Duration::ZERO } else { pause }, new_id }
+        WriteDecision::Retry {
+            pause: if was_refused_unsent { Duration::ZERO } else { pause },
+            new_id,
+        }
     }
 
     fn fail(&self, error: &Error) -> WriteDecision {

@@ -127,6 +127,7 @@ impl Gateway {
                     }
                 };
                 match answer {
+                    // The deployment cannot save. Another leader would not help, so the client decides.
                     Err(error) if error.reason().is_of_anchor() => {
                         return Err(error);
                     }
@@ -212,7 +213,8 @@ fn classify(outcome: Result<Applied, Error>) -> Attempt {
         Err(error) if error.may_have_applied() || error.reason().is_of_clients() => {
             Attempt::Answered(Err(error))
         }
-        // The client repeats this write. Here it would take capacity from locks while it waits.
+        // The deployment cannot save. The client retries: waiting here would use up the admission limit, which the
+        // writes of locks need too.
         Err(error) if error.reason().is_of_anchor() => Attempt::Answered(Err(error)),
         // The leader has stopped, or there was no connection: the proposal did not reach its log.
         Err(error) if error.is_retryable() => Attempt::NotAppended(error),

@@ -169,8 +169,8 @@ impl Gateway {
         }
     }
 
-    /// Whether this leader may append, as far as the format level decides. A follower does not wait
-    /// for the level: a leader of an older release may hold a lower one for ever.
+    /// Whether the group's *level*, the version of its formats, lets this leader append. Only a leader
+    /// waits for that: a follower's leader may be of an older release, which never raises the level.
     async fn has_served_level(&self, deadline: Instant) -> bool {
         // After a fault the append fails, and gives the caller the cause.
         if self.context.level.is_served() || self.context.fault().is_some() {

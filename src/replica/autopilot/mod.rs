@@ -1,6 +1,7 @@
 //! Autopilot, on the Raft leader: keeps the wanted numbers of voters and learners of a group (a
 //! Raft cluster) among identical *replicas*, the processes that were started with
-//! `NodeBuilder::autopilot`. The part that runs in each replica is in `replica`.
+//! `NodeBuilder::autopilot`. The part that runs in each replica is in
+//! [`machine`](super::machine) and [`driver`](super::driver).
 //!
 //! ```text
 //! each replica ── `Locate`, every five heartbeats ──▶ roster ─┬─▶ plan ─▶ one change of the members at a time

@@ -19,7 +19,7 @@
 //! |---|---|---|
 //! | `Joined` | the replica has no member, because the leader needs none or its disk has failed, and remote members have served it a linearizable read | `Following::Connect` |
 //! | `Joined` | the own member has caught up, and the leader does not keep it waiting for a vote | [`is_awaiting_vote`], [`may_use_member`], [`of_member`] |
-//! | `Released` | without a list: the record has missed a renewal, no leader answers, and the saved state has all saved writes | [`by_record`] |
+//! | `Released` | without a list: the record has missed a renewal, no leader answers, and the anchor has every write that the record counts as saved | [`by_record`] |
 //! | `Released` | without a list: this process has never read the record, and its member serves the client and has used this store before | [`by_record`] |
 //! | `Holds` | without a list: a group renews the record | [`by_record`] |
 //! | `Released` | with a list, if the replica [may go without a group](may_release): for 25 heartbeats, the list has had this replica and at least `expect` addresses. Each other one has answered without a member of a working group, refuses connections, or is silent after a replica has seen it refuse | [`PortChecks`] |
@@ -124,8 +124,8 @@ pub(super) fn by_record(
     }
     // The rollout would delete a process whose group this replica cannot see.
     if unserved.is_abandoned && seen.probe.other_version.is_none() {
-        // If the saved state lacks saved writes, the rollout could delete the last directory that
-        // has them.
+        // If the anchor has lost writes that the record counts as saved, the rollout could delete
+        // the last directory that has them.
         let is_due = holds && take_turn(&mut unserved.next_release, seen.now, rules.period());
         return is_due.then_some(ReplicaStep::ReleaseIfSaved);
     }

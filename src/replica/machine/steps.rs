@@ -25,7 +25,7 @@ pub(crate) enum ReplicaStep {
     ReadRecord,
     WriteNotes(Box<RecordSwap>),
     SetRollout(RolloutState),
-    /// Lets a rollout go on without a group, if the anchor's saved state has all saved writes.
+    /// Lets a rollout go on without a group, if the anchor has every write that the record counts as saved.
     ReleaseIfSaved,
     /// Makes the service read its configurations from the anchor's saved state.
     FollowSavedState,

@@ -75,6 +75,7 @@ impl AnchoredGateway<'_> {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let group = self.context.origin();
+            // Revision 0 only asks for an early renewal of the permit. The caller ignores the error.
             if revision.get() == 0 {
                 if self.anchor.permit_left(group.id) + RENEWAL_AGE_MIN < self.anchor.permit {
                     self.anchor.prompted.notify_one();

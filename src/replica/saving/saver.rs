@@ -41,7 +41,7 @@ struct Saver<'a> {
     anchor: &'a AnchorLink,
     leader: &'a MemberContext,
     logged: &'a mut SaverConditions,
-    /// The position of the latest saved state of this leadership.
+    /// The position of the latest whole save of this leadership.
     written: Option<DataPosition>,
     verified: Option<VerifiedVersion>,
     /// `None` if the next save has to be a whole one.

@@ -9,7 +9,8 @@
 //!                 └─ else ──▶ queue ──▶ background task: one call with all queued requests ──▶ each caller gets its answer
 //! ```
 //!
-//! A client has one batcher for its writes. An [`RpcClient`](super::RpcClient) has a batcher for each kind of read,
+//! A client has two batchers for its writes, so that those of sessions never wait for the save of others.
+//! An [`RpcClient`](super::RpcClient) has a batcher for each kind of read,
 //! lease renewal, and request that a follower forwards. A batcher never retries. If a batch was not sent, or the
 //! receiver has refused the whole batch, each caller sends its request *alone*, which means in a call of its own.
 //!

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::api::{Applied, Proposal, RequestOrigin};
-use crate::replica::member_files::ReplicaFiles;
+use crate::replica::ReplicaFiles;
 use crate::types::{Alarm, Compare};
 use futures::future::join_all;
 

@@ -396,6 +396,7 @@ impl Applier {
         let mut batch = self.core.apply(entries())?;
         failpoint(Failpoint::StateApplied);
         state.lessor.note(&batch.leases, batch.lease_time);
+        // Does nothing unless a deployment saves the changes of this leader.
         state.journal.note(&batch);
         count_leases(&state.metrics, &batch.leases, &batch.outcomes);
         state.hash_checkpoints().note(&batch.checkpoints);

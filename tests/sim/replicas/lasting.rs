@@ -44,9 +44,11 @@ impl Run {
     fn lasting_faults(&mut self) {
         let count = *self.dice.pick(&[2, 2, 3, 3, 4]);
         let hosts = self.begin(count, PERMIT);
+        let mut beyond_cut = Vec::new();
         if self.dice.percent(40) {
             let (some, others) = self.parts();
             self.fleet.cut(&some, &others);
+            beyond_cut = if some.contains(&hosts[0]) { others } else { some };
         }
         for &host in &hosts[1..] {
             match self.dice.roll(6) {
@@ -64,8 +66,28 @@ impl Run {
         let done = Arc::clone(&self.work().done);
         let works =
             |it: &Fleet| !it.groups(since).is_empty() && done.lock().unwrap().held.1 > since;
-        self.fleet.require(beats(PERMIT * 3 + TTL), "no work during the faults", works);
+        if !self.fleet.until(beats(PERMIT * 3 + TTL), works)
+            && !self.serves_without_space(&beyond_cut)
+        {
+            self.fleet.violation("liveness: no work during the faults");
+        }
         self.check_health();
+    }
+
+    /// Whether one of `hosts` leads and reports that the group refuses writes, and none of them has a disk with space.
+    /// Such a leader stays, because it still serves reads and deletions, and reaches no replica that could do more.
+    fn serves_without_space(&self, hosts: &[HostId]) -> bool {
+        let mut alive = self.fleet.hosts();
+        alive.retain(|host| hosts.contains(host));
+        let lacks_disk = |host: &HostId| {
+            let traps = self.fleet.traps.state();
+            traps.full.contains(host) || traps.stalled.contains(host)
+        };
+        let is_short = |replica: &Replica| replica.status().is_some_and(|own| own.is_short_of_room);
+        alive.iter().all(lacks_disk)
+            && alive.iter().any(|&host| {
+                self.fleet.leads(host) && self.fleet.look(host, is_short) == Some(true)
+            })
     }
 
     fn one_of_two_vanishes(&mut self) {

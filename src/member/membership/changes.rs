@@ -19,8 +19,8 @@
 //! - A member's id is assigned when the member is added ([`id_after`]), and is never reused. A removed member learns of
 //!   its removal from any member that it calls, and stops.
 //!
-//! Without the [autopilot](crate::replica::autopilot), a learner that never catches up stays until a client removes it, and does not affect any quorum. If it
-//! does not answer, the leader logs that, and `Client::members` shows it.
+//! Among fixed members, a learner that never catches up stays until a client removes it, and does not affect any quorum.
+//! If it does not answer, the leader logs that, and `Client::members` shows it.
 
 use super::reachable;
 use crate::api::level::{Level, Levels};

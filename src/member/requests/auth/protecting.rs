@@ -36,10 +36,11 @@ pub(crate) fn keep_protected(context: Arc<MemberContext>) -> BoxFuture<'static, 
             let failure = protect(&context, Instant::now() + ATTEMPT_TIME).await.err();
             let Ok(version) = context.state.version() else { return };
             let is_on = version.policy().is_enabled();
-            if context.auth.was_on.fetch_or(is_on, Ordering::Relaxed) || is_on {
-                if let Some(deployment) = &context.deployment {
-                    deployment.protection().store(is_on, Ordering::Relaxed);
-                }
+            let was_on = context.auth.was_on.fetch_or(is_on, Ordering::Relaxed);
+            if (was_on || is_on)
+                && let Some(deployment) = &context.deployment
+            {
+                deployment.protection().store(is_on, Ordering::Relaxed);
             }
             match context
                 .client_refusal(version.policy())

@@ -90,7 +90,7 @@ class Service(ABC):
         return result.stdout
 
     def save_value(self) -> None:
-        """A change of a configuration is also in the anchor's saved state when the command returns."""
+        """A change of a configuration is also in the saved state when the command returns."""
         self.quorate("config", "set", KEY, VALUE, "--no-wait")
 
     def check_value(self) -> None:

@@ -446,6 +446,12 @@ impl AnchorRules {
         }
     }
 
+    /// Whether [newer data](Self::note_newer_data) has answered within the last two periods.
+    pub(crate) fn is_outranked(&self, now: Instant) -> bool {
+        let Some(SeenRecord { record, outranked: Some(at), .. }) = &self.seen else { return false };
+        now - *at < record.period() * 2
+    }
+
     /// Begins the wait of rule 4 again.
     pub(crate) fn restart_wait(&mut self) {
         if let Some(seen) = &mut self.seen {
@@ -606,16 +612,14 @@ impl AnchorRules {
     /// 60 s while a replica with newer data answers, so that this other replica claims first. The
     /// extra wait is limited, because that replica may be unable to reach the store.
     pub(crate) fn wait_left(&self, now: Instant) -> Option<Duration> {
-        let SeenRecord { record, waited, outranked, .. } = self.current()?;
+        let SeenRecord { record, waited, .. } = self.current()?;
         let is_ended = record.notes.is_wait_ended;
         let period = record.period();
         // Under rule 14, the replicas still need a moment to find the newest data.
         let permit = if is_ended { self.period / 6 } else { record.permit() };
-        let mut wait = match outranked {
-            Some(at) if now - *at < period * 2 => {
-                permit + (period * PERIODS).max(permit / CLOCK_PART + period)
-            }
-            _ => permit + permit / CLOCK_PART,
+        let mut wait = match self.is_outranked(now) {
+            true => permit + (period * PERIODS).max(permit / CLOCK_PART + period),
+            false => permit + permit / CLOCK_PART,
         };
         if mutant(Mutant::BlankIsClaimedAtOnce) {
             wait = if record.group.is_none() { Duration::ZERO } else { wait };

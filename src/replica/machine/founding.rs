@@ -195,6 +195,7 @@ pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     let Some(record) = rules.record() else { return };
     let record_group = record.group.map(GroupOrigin::from);
     let leads = seen.own.leads() && is_named(record, seen.own.group);
+    let follows = !leads && seen.own.leader().is_some() && is_named(record, seen.own.group);
     let usable = DataPosition::of(&seen.own).max(record.saved);
     let is_newer = |node: &Presence| DataPosition::of(node) > usable && !is_foreign(node, rules);
     // If a leader keeps its permit while this record expires, its group uses another store.
@@ -204,7 +205,10 @@ pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     // Give the old group time to resume. It has every committed write, while a recovered group has
     // only those that its founder knows to be committed.
     let may_resume = record_group.is_some_and(|group| !rules.forbids_resuming(seen.now, group.id));
-    if may_resume && is_about_to_elect(seen, record_group) {
+    // After the election, the new leader still has to ask the recorded addresses before it renews.
+    // That takes long if they are silent, so its followers go on waiting as before the election.
+    let awaits_renewal = follows && rules.is_outranked(seen.now);
+    if may_resume && (is_about_to_elect(seen, record_group) || awaits_renewal) {
         rules.note_newer_data(seen.now);
     }
     if may_serve_without_permit(seen) || (leads && may_resume && rules.missing_data.is_none()) {

@@ -1,7 +1,8 @@
 //! Transcripts of replicas with an anchor that return at new addresses. The permit is 30 s.
 
-use super::rig::{OTHER, Transcript, leader, member, record, silent, vacant};
+use super::rig::{OTHER, Transcript, follower, leader, member, record, silent, vacant};
 use crate::anchor::objects::AnchorRecord;
+use crate::replica::machine::steps::ReplicaStep;
 
 const WAITS: &str = "wait for Anchor";
 
@@ -77,4 +78,24 @@ fn a_majority_that_returns_in_the_last_moment_gets_at_most_another_permit_to_res
     replica.at(32, [member(2).moved()], WAITS);
     replica.at(59, [member(2).moved()], WAITS);
     replica.at(60, [member(2).moved()], "claim: Expired");
+}
+
+#[test]
+fn a_follower_gives_a_leader_that_it_has_just_elected_the_same_time_to_renew() {
+    let claims = |replica: &mut Transcript, second| {
+        let steps = replica.next(second, vec![silent(2)]);
+        steps.iter().any(|step| matches!(step, ReplicaStep::Found(_)))
+    };
+    let mut replica = Transcript::anchored(member(1), record(1));
+    replica.at(31, [member(2).moved()], WAITS);
+    replica.own = follower(1, 2);
+    for second in [32, 40, 48, 56, 59] {
+        assert!(!claims(&mut replica, second), "it claims at second {second}");
+    }
+    assert!(claims(&mut replica, 60));
+
+    // A leader that has had the whole permit to renew gets no more time.
+    let mut replica = Transcript::anchored(follower(1, 2), record(1));
+    assert!(!claims(&mut replica, 31));
+    assert!(claims(&mut replica, 32));
 }

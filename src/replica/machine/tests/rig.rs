@@ -68,7 +68,11 @@ pub(super) fn member(id: u64) -> Described {
 }
 
 pub(super) fn leader(id: u64) -> Described {
-    member(id).with_member(|member| member.leader = Some((id, format!("h{id}:1"))))
+    follower(id, id)
+}
+
+pub(super) fn follower(id: u64, leader: u64) -> Described {
+    member(id).with_member(|member| member.leader = Some((leader, format!("h{leader}:1"))))
 }
 
 /// The record of [`GROUP`], which has saved all that its members have.

@@ -79,6 +79,10 @@ pub struct Tuning {
     /// their queued work first.
     pub lmdb_close_timeout: Duration,
 
+    /// The lowest format level that a connection may have. The simulation lowers it, because it needs two levels to
+    /// test how a group's level rises.
+    pub connection_level_min: u16,
+
     /// When and how fast a member replaces the file of its tables with a smaller copy.
     pub defragmentation: DefragmentTuning,
     /// When and how a member checks all its rows for damage.
@@ -151,6 +155,7 @@ impl Tuning {
         disk_recovered_after: Duration::from_secs(10),
         shutdown_grace: Duration::from_secs(5),
         lmdb_close_timeout: Duration::from_secs(5),
+        connection_level_min: 6,
         defragmentation: DefragmentTuning {
             free_percent: 50,
             free_bytes: 64 << 20,

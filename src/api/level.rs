@@ -35,6 +35,7 @@
 //!   It is sent over a connection only if both sides have agreed on that level in the handshake.
 
 use crate::codec::layout::{Input, Layout, Malformed};
+use crate::tuning::{Tuning, tuning};
 use crate::types::limits;
 use std::fmt;
 
@@ -45,7 +46,7 @@ pub(crate) struct Level(u16);
 impl Level {
     /// The lowest level that this version accepts on a connection: that of 0.2.0. A connection has
     /// the highest level that both sides support, so 0.2.0 connects even if its group is at level 5.
-    pub(crate) const CONNECTION_MIN: Self = Self(6);
+    pub(crate) const CONNECTION_MIN: Self = Self(Tuning::SHIPPED.connection_level_min);
     /// The lowest level of a state that takes writes. The leader raises a lower state without
     /// asking the members. This is below `CONNECTION_MIN` so that a member which holds level 5, or a
     /// tool which edits an anchor of 0.1.5, leaves the data readable for that version.
@@ -124,7 +125,9 @@ pub(crate) struct Levels {
 
 impl Levels {
     /// All levels that this version accepts on a connection.
-    pub(crate) const ALL: Self = Self { lowest: Level::CONNECTION_MIN, highest: Level::NEWEST };
+    pub(crate) fn all() -> Self {
+        Self { lowest: Level(tuning().connection_level_min), highest: Level::NEWEST }
+    }
 
     /// Accepts `level` and no other level.
     pub(crate) const fn only(level: Level) -> Self {

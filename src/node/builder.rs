@@ -406,12 +406,11 @@ impl NodeBuilder {
     }
 
     /// For a simulation: makes the member behave like an older version, which supports format levels only up to
-    /// `level`. The member also accepts members of level 5, because the simulation needs two levels to test a rise.
+    /// `level`.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn highest_format_level(mut self, level: u16) -> Self {
         self.0.code.level.highest = Level::new(level);
-        self.0.code.level.connection_min = Level::SERVED_MIN;
         self
     }
 

@@ -21,8 +21,6 @@ use tokio::time::Instant;
 pub(crate) struct LevelOption {
     pub(crate) lowest: Level,
     pub(crate) highest: Level,
-    /// The level that another member has to support, even if the group's level is lower.
-    pub(crate) connection_min: Level,
     /// If true, this member *holds* the level: the leader must not raise it above `lowest` while
     /// this member is in the group.
     pub(crate) is_held: bool,
@@ -30,12 +28,7 @@ pub(crate) struct LevelOption {
 
 impl Default for LevelOption {
     fn default() -> Self {
-        Self {
-            lowest: Level::SERVED_MIN,
-            highest: Level::NEWEST,
-            connection_min: Level::CONNECTION_MIN,
-            is_held: false,
-        }
+        Self { lowest: Level::SERVED_MIN, highest: Level::NEWEST, is_held: false }
     }
 }
 
@@ -87,7 +80,7 @@ impl GroupLevel {
 
     /// The levels that this member accepts on a connection to another member.
     pub(crate) fn accepted(&self) -> Levels {
-        Levels { lowest: self.current().max(self.own.connection_min), highest: self.own.highest }
+        Levels { lowest: self.current().max(Levels::all().lowest), highest: self.own.highest }
     }
 
     /// The identity and the levels that this member sends in the handshake with another member.

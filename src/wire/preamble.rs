@@ -135,13 +135,20 @@ layout!(struct Hello {
 
 impl Endpoint {
     /// The identity of a client: it has no node id, and accepts any group.
-    pub(crate) const fn client() -> Self {
+    pub(crate) fn client() -> Self {
         Self::new(0, 0)
     }
 
     /// The identity of a node that accepts all format levels that this version of quorate supports.
-    pub(crate) const fn new(group: u128, node: u64) -> Self {
-        Self { group, node, levels: Levels::ALL, features: 0 }
+    pub(crate) fn new(group: u128, node: u64) -> Self {
+        Self { group, node, levels: Levels::all(), features: 0 }
+    }
+
+    /// Like [`Self::new`] with the shipped tuning, for the constants of tests.
+    #[cfg(test)]
+    pub(crate) const fn of_test(group: u128, node: u64) -> Self {
+        let levels = Levels { lowest: Level::CONNECTION_MIN, highest: Level::NEWEST };
+        Self { group, node, levels, features: 0 }
     }
 }
 
@@ -378,7 +385,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const CALLER: Endpoint = Endpoint::new(0x0102, 7);
+    const CALLER: Endpoint = Endpoint::of_test(0x0102, 7);
 
     fn hello() -> Hello {
         Hello { from_incarnation: 3, lease_reads: true, ..crate::wire::tests::hello() }
@@ -455,8 +462,10 @@ mod tests {
         let text = |own, other| no_common_level("a:1", own, other).to_string();
         let newer = Levels::only(Level::new(7));
         assert!(text(newer, Level::new(6)).ends_with("start a newer version of quorate there"));
-        assert!(text(Levels::ALL, Level::new(5)).contains("upgrade all processes to 0.2.0 first"));
-        assert!(text(Levels::ALL, Level::new(99)).ends_with("start a newer version here"));
+        assert!(
+            text(Levels::all(), Level::new(5)).contains("upgrade all processes to 0.2.0 first")
+        );
+        assert!(text(Levels::all(), Level::new(99)).ends_with("start a newer version here"));
     }
 
     #[test]

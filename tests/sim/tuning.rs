@@ -14,6 +14,8 @@ use std::time::Duration;
 
 const SHIPPED: Tuning = Tuning::SHIPPED;
 const SHIPPED_PERCENT: u64 = 25;
+/// The format level of the members that act as an older version. Clients and members have to accept it.
+const OLDER_LEVEL: u16 = 5;
 
 /// Defragments all the time, as soon as a few pages are free.
 const EAGER: DefragmentTuning = DefragmentTuning {
@@ -38,6 +40,7 @@ pub fn of_seed(seed: u64) -> Tuning {
         "small" => between(&small(seed, scenario), || Position::SMALL),
         other => panic!("there is no tuning {other:?}: choose shipped, small, or none"),
     };
+    tuning.connection_level_min = OLDER_LEVEL;
     // The shipped thresholds are far above the data of a run, so this scenario would test nothing.
     if scenario == "defragmentation" {
         tuning.defragmentation = EAGER;
@@ -47,7 +50,8 @@ pub fn of_seed(seed: u64) -> Tuning {
 
 /// The text with which a run prints its tuning.
 pub fn describe(tuning: &Tuning) -> String {
-    if *tuning == SHIPPED { "the shipped tuning".to_owned() } else { format!("{tuning:?}") }
+    let is_shipped = *tuning == Tuning { connection_level_min: OLDER_LEVEL, ..SHIPPED };
+    if is_shipped { "the shipped tuning".to_owned() } else { format!("{tuning:?}") }
 }
 
 fn draw(seed: u64, scenario: &str) -> Tuning {
@@ -121,6 +125,7 @@ fn between(small: &Tuning, mut next: impl FnMut() -> Position) -> Tuning {
         disk_recovered_after: value!(next(), disk_recovered_after),
         // The clients of a run rely on these limits, as applications do.
         read_keys_max: SHIPPED.read_keys_max,
+        connection_level_min: SHIPPED.connection_level_min,
         watch_range_bytes_max: SHIPPED.watch_range_bytes_max,
         // These also limit waits of real threads, so with small values a run would depend on the load of the machine.
         shutdown_grace: SHIPPED.shutdown_grace,

@@ -159,7 +159,7 @@ fn vote_for(local: &LocalMember, leadership: &LeadershipTerm) -> Option<Vote> {
 /// packet nor a slow handshake causes an election. A leader that has died is silent much sooner.
 async fn is_unreachable(local: &LocalMember, leadership: &LeadershipTerm) -> bool {
     let Some(address) = &leadership.address else { return false };
-    let handshake = identify(address, &local.security, Levels::ALL);
+    let handshake = identify(address, &local.security, Levels::all());
     match timeout(local.timing.patience() * 2, handshake).await {
         // A node that is starting or shutting down answers without its id, and so counts as unreachable.
         Ok(Ok((_, callee))) => Some(callee.node) != leadership.leader,

@@ -132,7 +132,7 @@ mod tests {
             tokio::time::resume();
         };
         let (checked, ()) =
-            tokio::join!(check(own, &Security::Loopback, Levels::ALL, &join), stall);
+            tokio::join!(check(own, &Security::Loopback, Levels::all(), &join), stall);
         let error = checked.unwrap_err().to_string();
         assert!(error.contains("Connection refused"), "{error}");
     }

@@ -27,7 +27,7 @@ async fn a_member_of_a_group_at_level_5_accepts_version_0_2_0_and_refuses_0_1_5(
     let of_0_1_5 = Levels { lowest: Level::new(5), highest: Level::new(5) };
     let of_0_2_0 = Levels { lowest: Level::new(5), highest: Level::new(6) };
     let of_members = group.node(0).shared().level.accepted();
-    for accepted in [of_members, Levels::ALL] {
+    for accepted in [of_members, Levels::all()] {
         assert_eq!(accepted.common(of_0_1_5), None);
         assert_eq!(accepted.common(of_0_2_0), Some(Level::new(6)));
     }

@@ -51,7 +51,7 @@ fn greeting(bytes: &[u8]) {
     let Some(bytes) = bytes.first_chunk::<PREAMBLE_BYTES>() else { return };
     let Ok(preamble) = Preamble::decode(bytes) else { return };
     assert_eq!(preamble.encode(), *bytes);
-    let _ = (Levels::ALL.common(preamble.caller.levels), preamble.check_group(1));
+    let _ = (Levels::all().common(preamble.caller.levels), preamble.check_group(1));
 }
 
 fn answer(bytes: &[u8]) {
@@ -149,7 +149,7 @@ pub(crate) mod seeds {
     use super::*;
     use crate::error::Reason;
 
-    const CALLER: Endpoint = Endpoint::new(0x0102, 7);
+    const CALLER: Endpoint = Endpoint::of_test(0x0102, 7);
 
     pub(crate) fn preamble() -> Vec<(String, Vec<u8>)> {
         let hello = Hello { from_incarnation: 3, ..crate::wire::tests::hello() };

@@ -42,7 +42,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A short timeout, for waits that a test expects to time out.
 const BRIEF: Duration = Duration::from_millis(40);
 
-const MEMBER: Endpoint = Endpoint::new(GROUP, CALLER);
+const MEMBER: Endpoint = Endpoint::of_test(GROUP, CALLER);
 
 /// Counts events in other tasks, so that a test can wait for them.
 struct Signal(Semaphore);

@@ -447,7 +447,7 @@ impl AnchorRules {
     }
 
     /// Whether [newer data](Self::note_newer_data) has answered within the last two periods.
-    pub(crate) fn is_outranked(&self, now: Instant) -> bool {
+    fn is_outranked(&self, now: Instant) -> bool {
         let Some(SeenRecord { record, outranked: Some(at), .. }) = &self.seen else { return false };
         now - *at < record.period() * 2
     }

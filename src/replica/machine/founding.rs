@@ -61,6 +61,7 @@ use crate::replica::member_files::StoppedData;
 use crate::replica::probe::Probe;
 use crate::replica::saving::excerpts::verified;
 use bytes::Bytes;
+use tokio::time::Instant;
 
 /// One voter of two replaces its group when it has lacked a leader for this many heartbeats.
 const ALONE_HEARTBEATS: u32 = 5;
@@ -190,12 +191,18 @@ fn may_serve_without_permit(seen: &Observed<'_>) -> bool {
     has_unanchored || (seen.has_list && !is_list_whole)
 }
 
-/// Makes the wait of rule 4 longer if the probe shows a reason for that.
-pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
+/// Makes the wait of rule 4 longer if the probe shows a reason for that. `lacked_leader` is when
+/// the replica's member has last been without a Raft leader.
+pub(super) fn delay_claim(
+    seen: &Observed<'_>,
+    rules: &mut AnchorRules,
+    lacked_leader: Option<Instant>,
+) {
     let Some(record) = rules.record() else { return };
     let record_group = record.group.map(GroupOrigin::from);
     let leads = seen.own.leads() && is_named(record, seen.own.group);
     let follows = !leads && seen.own.leader().is_some() && is_named(record, seen.own.group);
+    let is_leader_new = lacked_leader.is_some_and(|at| seen.now - at < record.period() * 2);
     let usable = DataPosition::of(&seen.own).max(record.saved);
     let is_newer = |node: &Presence| DataPosition::of(node) > usable && !is_foreign(node, rules);
     // If a leader keeps its permit while this record expires, its group uses another store.
@@ -206,8 +213,8 @@ pub(super) fn delay_claim(seen: &Observed<'_>, rules: &mut AnchorRules) {
     // only those that its founder knows to be committed.
     let may_resume = record_group.is_some_and(|group| !rules.forbids_resuming(seen.now, group.id));
     // After the election, the new leader still has to ask the recorded addresses before it renews.
-    // That takes long if they are silent, so its followers go on waiting as before the election.
-    let awaits_renewal = follows && rules.is_outranked(seen.now);
+    // That takes long if they are silent, so a follower that has just found it goes on waiting.
+    let awaits_renewal = follows && is_leader_new;
     if may_resume && (is_about_to_elect(seen, record_group) || awaits_renewal) {
         rules.note_newer_data(seen.now);
     }

@@ -70,6 +70,8 @@ pub(super) struct ReplicaMachine {
     pub(super) claim_failure: Option<AnchorFailure>,
     /// The latest nonce that a leader has written for this joiner.
     offered_nonce: Option<u64>,
+    /// With an anchor: when the replica's member has last been without a Raft leader.
+    lacked_leader: Option<Instant>,
 }
 
 impl ReplicaMachine {

@@ -37,7 +37,10 @@ impl ReplicaMachine {
         let trusted = trusted_answers(seen, rules.record());
         let trusted = Observed { probe: &trusted, ..seen.clone() };
         take_leaders_permit(&trusted, rules);
-        founding::delay_claim(seen, rules);
+        if seen.own.member.is_some() && seen.own.leader().is_none() {
+            self.lacked_leader = Some(seen.now);
+        }
+        founding::delay_claim(seen, rules, self.lacked_leader);
         match founding::claim(seen, rules, &self.listed, self.claim_failure.as_ref()) {
             Some(_) if is_foreign => vec![ReplicaStep::LeaveGroup(Departure::Foreign)],
             Some(claim) => vec![ReplicaStep::Found(FoundingReason::Claim(Box::new(claim)))],

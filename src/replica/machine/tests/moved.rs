@@ -81,18 +81,21 @@ fn a_majority_that_returns_in_the_last_moment_gets_at_most_another_permit_to_res
 }
 
 #[test]
-fn a_follower_gives_a_leader_that_it_has_just_elected_the_same_time_to_renew() {
+fn a_follower_gives_a_leader_that_it_has_just_found_time_to_renew() {
     let claims = |replica: &mut Transcript, second| {
         let steps = replica.next(second, vec![silent(2)]);
         steps.iter().any(|step| matches!(step, ReplicaStep::Found(_)))
     };
-    let mut replica = Transcript::anchored(member(1), record(1));
-    replica.at(31, [member(2).moved()], WAITS);
-    replica.own = follower(1, 2);
-    for second in [32, 40, 48, 56, 59] {
-        assert!(!claims(&mut replica, second), "it claims at second {second}");
+    // The others can elect a leader, which then calls this replica, before any probe reaches them.
+    for answer in [member(2).moved(), silent(2)] {
+        let mut replica = Transcript::anchored(member(1), record(1));
+        replica.next(31, vec![answer]);
+        replica.own = follower(1, 2);
+        for second in [32, 40, 49] {
+            assert!(!claims(&mut replica, second), "it claims at second {second}");
+        }
+        assert!(claims(&mut replica, 50));
     }
-    assert!(claims(&mut replica, 60));
 
     // A leader that has had the whole permit to renew gets no more time.
     let mut replica = Transcript::anchored(follower(1, 2), record(1));

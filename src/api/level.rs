@@ -26,6 +26,7 @@
 //! | 4 | 0.1.3 | `PolicyChange::Protect`, nested transactions with 128 items in each list |
 //! | 5 | 0.1.4 | only messages |
 //! | 6 | 0.2.0 | only messages, the changes that an anchor keeps beside its saved state, and its encryption |
+//! | 7 | 0.3.0 | only messages |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data directory whose level it does not support.
@@ -52,7 +53,7 @@ impl Level {
     /// tool which edits an anchor of 0.1.5, leaves the data readable for that version.
     pub(crate) const SERVED_MIN: Self = Self(5);
     /// The newest level that this version supports.
-    pub(crate) const NEWEST: Self = Self(6);
+    pub(crate) const NEWEST: Self = Self(7);
     /// The first level at which each leader answers a write only when the anchor has it.
     pub(crate) const SAVED_WRITES: Self = Self(6);
     /// The first level at which each replica can open an encrypted anchor.

@@ -32,6 +32,8 @@ mod load;
 #[cfg(feature = "node")]
 pub(crate) mod locate;
 pub(crate) mod member_leases;
+#[cfg(any(test, feature = "node"))]
+mod older_callers;
 mod push;
 mod rules;
 mod status_layout;

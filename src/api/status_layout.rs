@@ -13,7 +13,8 @@ layout!(enum Alarm {
     1 => NoSpace, 2 => QuotaNearlyUsed { percent }, 3 => QuotasDiffer, 4 => DiskNearlyFull, 5 => SlowDisk,
     6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member }, 9 => TwoGroups, 10 => OptionsDiffer,
     11 => AuthWithoutTls, 12 => AnchorFails, 13 => NotSaved, 14 => AuthIsOff, 15 => LooseIdentity,
-    16 => AnchorNearlyFull, 17 => NoCopy, 18 => ReplicaLost, 19 => StoresDiffer,
+    16 => AnchorNearlyFull, 17 => NoCopy, 18 => ReplicaLost, 19 => StoresDiffer, 20 => StillSolo, 21 => WeakSecret,
+    22 => WritesDropped,
 });
 layout!(enum Problem {
     1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },

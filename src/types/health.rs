@@ -162,6 +162,14 @@ pub enum Alarm {
     ReplicaLost,
     /// The leader renews its permit in another store than the one that this replica reads.
     StoresDiffer,
+    /// This member runs with the option `solo`, although its group has other voters. After a loss of
+    /// its directory it would found a second group. Restart it with `join` in place of `solo`.
+    StillSolo,
+    /// The group's secret is easy to guess, or looks like a path. [Change it](crate::_docs::tls).
+    WeakSecret,
+    /// This member had applied writes that its group lacks, as after another member was started on an
+    /// old copy of its directory. It has kept its earlier state aside, and its log says where.
+    WritesDropped,
 }
 
 impl Alarm {
@@ -192,6 +200,9 @@ impl Alarm {
             Self::NoCopy => "no_copy",
             Self::ReplicaLost => "replica_lost",
             Self::StoresDiffer => "stores_differ",
+            Self::StillSolo => "still_solo",
+            Self::WeakSecret => "weak_secret",
+            Self::WritesDropped => "writes_dropped",
         }
     }
 }
@@ -280,6 +291,18 @@ impl fmt::Display for Alarm {
             Self::StoresDiffer => f.write_str(
                 "replicas use different stores, or two primaries of one, as after a failover: stop \
                  the old primary",
+            ),
+            Self::StillSolo => f.write_str(
+                "the member runs with `solo` in a group of several voters, and would found a second \
+                 group after a loss of its disk: restart it with `join` and the other members' \
+                 addresses in place of `solo`",
+            ),
+            Self::WeakSecret => f.write_str(
+                "the group's secret is easy to guess, or looks like a path: change it to the output \
+                 of `quorate secret`",
+            ),
+            Self::WritesDropped => f.write_str(
+                "the member had applied writes that the group lacks: its log says where it has kept them",
             ),
             Self::OptionsDiffer => {
                 f.write_str("replicas differ in the options voters or learners")

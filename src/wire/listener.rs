@@ -23,6 +23,7 @@
 //! - A caller has to finish the handshake within [`ServerLimits::handshake`]. The caller counts against the limits of
 //!   connections only after the server has read its preamble.
 
+use super::Service;
 use super::connection::{Connection, ConnectionError, ConnectionTimeouts};
 use super::frame::FrameLimits;
 use super::handler::{Handler, ShutdownPhase, ShutdownSignal, Welcome};
@@ -40,7 +41,8 @@ use super::shown::Shown;
 use super::socket::{self, Socket, Stream};
 use super::tcp::{self, BoundPort};
 use super::turns::Turns;
-use crate::api::level::Levels;
+use crate::api::Response;
+use crate::api::level::{Level, Levels};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
@@ -283,6 +285,7 @@ struct Admitted {
     connection: Connection<Socket>,
     kind: ConnectionKind,
     caller: u64,
+    level: Level,
     shown: Shown,
     _slot: OwnedSemaphorePermit,
 }
@@ -306,12 +309,16 @@ fn serve_connection(
             Ok(Err(error)) => return log_end(&error),
         };
         drop(slots);
-        let Admitted { mut connection, kind, caller, shown, _slot } = admitted;
+        let Admitted { mut connection, kind, caller, level, shown, _slot } = admitted;
         let shutdown = context.shutdown.clone();
         let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
         match kind {
             ConnectionKind::Rpc => {
-                let service = context.handler.service(caller, shown);
+                let mut service = context.handler.service(caller, shown);
+                if level < Level::NEWEST {
+                    let adapt = move |response: Response| response.for_level(level);
+                    service = Service::new(tower::ServiceExt::map_response(service, adapt));
+                }
                 let handler = (service, context.handler.traffic());
                 connection.memory = (caller == 0).then(|| context.client_memory.part());
                 // Only clients wait for turns. One call of a member can renew thousands of
@@ -396,7 +403,7 @@ fn handshake(
             }
         };
         let caller = caller.node;
-        Ok(connection.map(|connection| Admitted { connection, kind, caller, shown, _slot }))
+        Ok(connection.map(|connection| Admitted { connection, kind, caller, level, shown, _slot }))
     })
 }
 

@@ -33,7 +33,7 @@ use tokio::time::Instant;
 pub const CLIENTS: HostId = CLIENT_HOSTS;
 
 /// The highest levels of the two simulated releases. Both serve `OLDEST`.
-pub const NEWEST: u16 = 6;
+pub const NEWEST: u16 = 7;
 pub const OLDEST: u16 = NEWEST - 1;
 
 /// The quota of a group that is to run out of space.

@@ -41,7 +41,10 @@ async fn the_format_level_rises_once_no_member_sets_hold_format_level_and_never_
     let mut group = Group::start_with(3, held).await;
     group.node(0).client().put("k", "v").await.unwrap();
     tokio::time::sleep(SETTLED).await;
-    assert_eq!(group.running().map(|it| it.status().format_level).max(), Some(NEWEST - 1));
+    assert_eq!(
+        group.running().map(|it| it.status().format_level).max(),
+        Some(Level::SERVED_MIN.get())
+    );
     group.shutdown().await;
 
     group.options = Box::new(free);

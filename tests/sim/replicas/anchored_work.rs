@@ -6,7 +6,7 @@ use super::process::{Ack, HEARTBEAT, Process};
 use super::rollouts::{Ledger, Service};
 use super::settings::Settings;
 use super::store::{Store, StoreClient};
-use crate::group::{NEWEST, OLDEST};
+use crate::group::NEWEST;
 use crate::history::Moment;
 use crate::net::HostId;
 use futures::future::OptionFuture;
@@ -24,6 +24,9 @@ use tokio::time::sleep;
 /// Longer than a takeover, so that a recovered group finds the same slot due. The first slot is at
 /// 10 s, when most plots have their first fault.
 const SLOT: Duration = Duration::from_secs(22);
+
+/// The level of 0.1.5, whose leaders do not wait for the anchor. It can leave more data than fits.
+const WITHOUT_SAVED_WRITES: u16 = 5;
 
 /// The options of the replicas that start from now on, and what all have done.
 #[derive(Clone)]
@@ -78,7 +81,7 @@ impl AnchoredWork {
             autopilot = autopilot.anchor_key(SECRET);
         }
         // The new replicas set their level too, or they would refuse the connections of the old ones.
-        let level = if self.is_old { OLDEST } else { NEWEST };
+        let level = if self.is_old { WITHOUT_SAVED_WRITES } else { NEWEST };
         let mut builder = process.builder(dir).plaintext().highest_format_level(level);
         if self.holds_level {
             builder = builder.hold_format_level();

@@ -136,6 +136,8 @@ named! {
         // Writes that wait for the anchor, and its changes.
         WritesDoNotWait, QuotaIsIgnored, SaveIgnoresRecord, WholeSaveNeedsNoRecord,
         ChangesAreDroppedFirst, SavedStateIsReadFirst, LaggingSaverDropsChanges, AppendFollowsAnySave,
+        // Readers that wait for the anchor.
+        ReadsShowUnsaved, WatchesShowUnsaved,
         // Faults that last.
         LeaderWithoutStoreStays, StalledMemberStays, CrashingVotersStay,
         // The acts of an operator.

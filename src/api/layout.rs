@@ -205,6 +205,7 @@ impl Request {
             Self::Load => 24,
             Self::Anchor { .. } => 25,
             Self::RevisionMarks => 26,
+            Self::Saves(_) => 27,
         }
     }
 
@@ -250,6 +251,7 @@ impl Request {
             #[cfg(feature = "node")]
             Self::Locate(locate) => locate.write(out),
             Self::Auth(request) => request.write(out),
+            Self::Saves(question) => question.write(out),
             Self::MoveLeader { to, forwarded } => (*to, *forwarded).write(out),
             Self::Backup { transfer, offset } => (*transfer, *offset).write(out),
             Self::Introduce(profile) => profile.write(out),
@@ -316,6 +318,7 @@ impl Request {
             24 => Self::Load,
             25 => Self::Anchor { save: Layout::read(input)?, forwarded: bool::read(input)? },
             26 => Self::RevisionMarks,
+            27 => Self::Saves(Layout::read(input)?),
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -331,7 +334,7 @@ layout!(enum Response {
     19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name),
     #[cfg(feature = "node")] 22 => Located(located),
     23 => Autopilot(status), 24 => Refound, 25 => Auth(response), 26 => Load(load), 27 => Anchor(status),
-    28 => RevisionMarks(marks),
+    28 => RevisionMarks(marks), 29 => Saves(answer),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.

@@ -26,7 +26,7 @@
 //! | 4 | 0.1.3 | `PolicyChange::Protect`, nested transactions with 128 items in each list |
 //! | 5 | 0.1.4 | only messages |
 //! | 6 | 0.2.0 | only messages, the changes that an anchor keeps beside its saved state, and its encryption |
-//! | 7 | 0.3.0 | only messages |
+//! | 7 | 0.3.0 | entries that say that their write need not be saved |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data directory whose level it does not support.
@@ -58,6 +58,8 @@ impl Level {
     pub(crate) const SAVED_WRITES: Self = Self(6);
     /// The first level at which each replica can open an encrypted anchor.
     pub(crate) const SEALED_ANCHOR: Self = Self(6);
+    /// The first level at which each member shows a change only when the anchor has it.
+    pub(crate) const SAVED_READS: Self = Self(7);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

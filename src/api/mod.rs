@@ -36,6 +36,7 @@ pub(crate) mod member_leases;
 mod older_callers;
 mod push;
 mod rules;
+mod saves;
 mod status_layout;
 
 pub(crate) use applied::Applied;
@@ -49,6 +50,7 @@ pub(crate) use key::check_key;
 pub(crate) use load::MemberLoad;
 pub(crate) use push::PushSink;
 pub(crate) use rules::{check, check_outgoing};
+pub(crate) use saves::{SavesAnswer, SavesQuestion};
 
 use crate::error::{Error, Reason};
 use crate::types::{
@@ -134,6 +136,8 @@ pub(crate) enum Request {
     Anchor { save: Option<Revision>, forwarded: bool },
     /// Ask when the receiving member has applied which revision.
     RevisionMarks,
+    /// A follower asks its leader which changes the anchor has.
+    Saves(SavesQuestion),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -184,6 +188,7 @@ pub(crate) enum Response {
     /// `None` if the group has no anchor, or the request had `save`.
     Anchor(Option<Arc<AnchorStatus>>),
     RevisionMarks(Vec<RevisionMark>),
+    Saves(Arc<SavesAnswer>),
 }
 
 /// A transaction without writes, and how fresh its result must be.
@@ -333,6 +338,7 @@ impl Request {
             Self::Load => "load",
             Self::Anchor { .. } => "anchor",
             Self::RevisionMarks => "revision marks",
+            Self::Saves(_) => "saves",
             Self::Auth(_) => "auth",
         }
     }
@@ -356,6 +362,7 @@ impl Request {
             Self::Bootstrap(_)
                 | Self::Join { .. }
                 | Self::ReadIndex
+                | Self::Saves(_)
                 | Self::Introduce(_)
                 | Self::Locate(_)
         )

@@ -60,6 +60,7 @@ pub(crate) fn check_outgoing(request: &Request) -> Result<(), Reason> {
         | Request::Anchor { .. }
         | Request::Load
         | Request::RevisionMarks
+        | Request::Saves(_)
         | Request::Backup { .. }
         | Request::MoveLeader { .. }
         | Request::Bootstrap(_)

@@ -208,6 +208,13 @@ mod tests {
             RevisionMark { revision: 1.into(), age: Duration::from_millis(2), is_exact: true };
         let golden = [&[28, 0, 0, 0, 1][..], &number(1), &number(2), &[1]];
         assert_eq!(Response::RevisionMarks(vec![mark]).to_bytes(), golden.concat());
+        let question =
+            crate::api::SavesQuestion { revision: 5.into(), has_gap: true, knows_failure: false };
+        assert_encoding(&Request::Saves(question), 27, &[&number(5)[..], &[1, 0]].concat());
+        let unsaved = Some(vec![(5.into(), "k".into())]);
+        let answer = crate::api::SavesAnswer { settled: 4.into(), unsaved, failure: None };
+        let golden = [&[29][..], &number(4), &[1, 0, 0, 0, 1], &number(5), &[0, 0, 0, 1, b'k', 0]];
+        assert_eq!(Response::Saves(answer.into()).to_bytes(), golden.concat());
         let backup = Request::Backup { transfer: 4, offset: 5 };
         assert_encoding(&backup, 17, &[number(4), number(5)].concat());
 

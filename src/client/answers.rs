@@ -37,6 +37,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Autopilot(_) => "answer: unexpected status of the autopilot",
         Response::Anchor(_) => "answer: unexpected status of the anchor",
         Response::RevisionMarks(_) => "answer: unexpected ages of revisions",
+        Response::Saves(_) => "answer: unexpected report on saves",
         Response::Load(_) => "answer: unexpected number of clients",
         Response::Refound => "answer: unexpected confirmation of a refounding",
         Response::Auth(_) => "answer: unexpected answer about users and roles",

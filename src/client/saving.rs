@@ -30,7 +30,7 @@ impl Client {
     ///
     /// **If all replicas are lost, so are the unsaved writes of the last five seconds,** or all
     /// since the store became unavailable. Use it for data that is cheap to lose, such as a cache.
-    /// The next write of any other client saves them too. They count towards the anchor's size.
+    /// Readers see them at once. The next write of any other client saves them too. They count towards the anchor's size.
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -73,8 +73,8 @@ impl Client {
 
     /// Waits until the [anchor](crate::_docs::anchor) has saved the write with this revision and
     /// all earlier ones, so that they survive the loss of all replicas. A write already waits for
-    /// that itself, unless it is [`unsaved`](Self::unsaved). But a read or a watch can show a value
-    /// a moment before it is saved. In a group without an anchor, the request succeeds at once.
+    /// that itself, unless it is [`unsaved`](Self::unsaved). In a group without an anchor, the
+    /// request succeeds at once.
     ///
     /// # Errors
     ///

@@ -457,8 +457,9 @@ pub enum Reason {
         /// The cause, with the next step.
         cause: String,
     },
-    /// The group's [anchor](crate::_docs::anchor) could not save until the timeout, so the leader
-    /// has not taken the write. [`Client::unsaved`](crate::Client::unsaved) writes nevertheless.
+    /// The group's [anchor](crate::_docs::anchor) could not save until the timeout. So the leader
+    /// has not taken the write, or the read would have shown a change that is not saved.
+    /// [`Client::unsaved`](crate::Client::unsaved) and serializable reads work nevertheless.
     AnchorAway {
         /// The cause, with the next step.
         cause: String,

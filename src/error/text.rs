@@ -191,7 +191,7 @@ impl fmt::Display for Reason {
                  {cause}. The leader saves it as soon as it can"
             ),
             Self::AnchorAway { cause } => {
-                write!(f, "the group takes no such write while its anchor cannot save: {cause}")
+                write!(f, "the request has to wait until the anchor can save: {cause}")
             }
             Self::GroupReplaced => f.write_str(
                 "the group was replaced before the write was saved: read it, and write it again",

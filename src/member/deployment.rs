@@ -58,7 +58,7 @@ pub(crate) trait Deployment: Debug + Send + Sync {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), Error>>;
 
-    /// Answers a request about the deployment: `Locate`, `Autopilot`, `Anchor` or `Refound`.
+    /// Answers a request about the deployment: `Locate`, `Autopilot`, `Anchor`, `Saves` or `Refound`.
     fn answer<'a>(
         &'a self,
         gateway: &'a Gateway,
@@ -68,7 +68,7 @@ pub(crate) trait Deployment: Debug + Send + Sync {
 
     // ------------------------------------------------------------------- the life of the member
 
-    /// A task that runs for as long as the member does.
+    /// A task that runs for as long as the member does. The member calls this before it serves.
     fn run(self: Arc<Self>, context: Arc<MemberContext>) -> BoxFuture<'static, ()>;
 
     /// What the process tells other nodes about itself, without the part that only a member has.

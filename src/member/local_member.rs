@@ -25,6 +25,7 @@ use crate::raft::replication::network::client;
 use crate::raft::replication::spare_connections::SpareConnections;
 use crate::raft::runtime::Panic;
 use crate::raft::state::state_machine::Raft;
+use crate::raft::state::unsaved::Sessions;
 use crate::raft::state::{State, StateProgress};
 use crate::raft::{Membership, Peer, StoredMembership, ended};
 use crate::types::LeaseId;
@@ -95,12 +96,16 @@ impl LocalMember {
 
     /// Returns a predicate: is a lease the *session* (auto-renewed lease) of a current member or of a remote client?
     pub(crate) fn sessions(&self) -> impl Fn(LeaseId) -> bool + use<> {
-        let group = self.identity.group;
-        let mut all = vec![MemberLeases::of_remote_clients(group)];
-        all.extend(self.membership().nodes().map(|(node, _)| MemberLeases::new(group, *node)));
-        // Always include this member's own sessions: right after its start, it may not know the membership yet.
-        all.push(MemberLeases::new(group, self.identity.node));
-        move |lease| all.iter().any(|leases| leases.contains(lease))
+        sessions_of(self.identity, &self.membership())
+    }
+
+    /// Returns a function that does what [`Self::sessions`] does, and does not keep this member alive.
+    pub(crate) fn current_sessions(&self) -> Sessions {
+        let identity = self.identity;
+        let metrics = self.raft.server_metrics();
+        Box::new(move || {
+            Box::new(sessions_of(identity, metrics.borrow_watched().membership_config.membership()))
+        })
     }
 
     /// Whether this member may serve clients as the leader. A fixed member always may.
@@ -267,6 +272,14 @@ impl LocalMember {
         let state = self.raft.metrics().borrow_watched().running_state.clone();
         state.err().and_then(|end| ended(&end, &self.panic)).map(Error::from)
     }
+}
+
+fn sessions_of(own: Identity, members: &Membership) -> impl Fn(LeaseId) -> bool + use<> {
+    let mut all = vec![MemberLeases::of_remote_clients(own.group)];
+    all.extend(members.nodes().map(|(node, _)| MemberLeases::new(own.group, *node)));
+    // Always include this member's own sessions: right after its start, it may not know the membership yet.
+    all.push(MemberLeases::new(own.group, own.node));
+    move |lease| all.iter().any(|leases| leases.contains(lease))
 }
 
 #[cfg(test)]

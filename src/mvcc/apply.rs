@@ -66,6 +66,13 @@ impl CommittedEntry {
     pub(crate) fn is_wide(&self) -> bool {
         matches!(&self.body, EntryBody::Command(proposal) if proposal.summary.is_wide)
     }
+
+    /// Whether nobody waits until an anchor has the entry's changes. The only command of the leader
+    /// that changes keys is the expiry.
+    fn is_unsaved(&self) -> bool {
+        let EntryBody::Command(proposal) = &self.body else { return false };
+        proposal.flags.is_unsaved || proposal.summary.kind == CommandKind::OfLeader
+    }
 }
 
 /// The payload of a [`CommittedEntry`].
@@ -163,8 +170,13 @@ impl Core {
         };
         let mut outcomes = Vec::with_capacity(entries.clone().count());
         let mut checkpoints = Vec::new();
+        let mut unsaved_revisions = Vec::new();
         for entry in entries {
+            let first = writer.head.revision.get() + 1;
             outcomes.push(writer.entry(entry)?);
+            if entry.is_unsaved() && writer.head.revision.get() >= first {
+                unsaved_revisions.push(first..writer.head.revision.get() + 1);
+            }
             // Take checkpoints at fixed log indexes and not at the end of a batch. Members compare their checkpoints,
             // and each member splits the log into batches differently.
             checkpoints.extend(writer.checkpoint(entry.position.index));
@@ -190,6 +202,7 @@ impl Core {
             postpones_deadline,
             head: self.head,
             is_head_needed: level != before.level || lease_time.ticks != before.lease_time.ticks,
+            unsaved_revisions,
         })
     }
 

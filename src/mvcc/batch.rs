@@ -41,6 +41,8 @@ pub(crate) struct Batch {
     pub(super) head: Head,
     /// Whether the level or the clock of the leases has changed.
     pub(super) is_head_needed: bool,
+    /// The revisions of expiries, and of writes that do not wait for an anchor. In ascending order.
+    pub(super) unsaved_revisions: Vec<Range<u64>>,
 }
 
 impl Batch {

@@ -7,10 +7,11 @@
 //! log id      term u64 | node u64 | index u64
 //! vote        version u8 | term u64 | node u64 | committed u8
 //! membership  version u8 | configs [[node u64]] | members [(node u64, address, incarnation u64)]
-//! entry       version u8 | log id | kind u8 | body        kind: 1 blank, 2 command, 3 membership
+//! entry       version u8 | log id | kind u8 | body        kind: 1 blank, 2 command, 3 membership,
+//!                                                               4 command that need not be saved (level 7)
 //! ```
 
-use super::{Entry, EntryPayload, LogId, Membership, Peer, StoredMembership, Types, Vote};
+use super::{Entry, EntryPayload, LogId, Membership, Payload, Peer, StoredMembership, Types, Vote};
 use crate::api::EncodedProposal;
 use crate::codec::layout::{Input, Layout, Malformed, layout, write_length};
 use crate::mvcc::LogPosition;
@@ -122,7 +123,7 @@ impl Layout for Entry {
         match &self.payload {
             EntryPayload::Blank => out.push(1),
             EntryPayload::Normal(payload) => {
-                out.push(2);
+                out.push(if payload.is_logged_unsaved { 4 } else { 2 });
                 // The size hint of a proposal is exact.
                 write_length(payload.proposal.size_hint(), out);
                 payload.proposal.write(out);
@@ -140,6 +141,11 @@ impl Layout for Entry {
             1 => EntryPayload::Blank,
             2 => EntryPayload::Normal(EncodedProposal::from_bytes(Bytes::read(input)?)?.into()),
             3 => EntryPayload::Membership(Membership::read(input)?),
+            4 => {
+                let mut proposal = EncodedProposal::from_bytes(Bytes::read(input)?)?;
+                proposal.flags.is_unsaved = true;
+                EntryPayload::Normal(Payload { is_logged_unsaved: true, ..proposal.into() })
+            }
             _ => return Err(Malformed),
         };
         Ok(Self::new(log_id, payload))
@@ -336,6 +342,21 @@ mod tests {
 
     /// If `memory_bytes` counted only the encoded bytes, small entries would take more memory than the log's limit
     /// allows.
+    #[test]
+    fn an_entry_keeps_the_flag_of_an_unsaved_write_only_if_its_leader_asks_for_that() {
+        let mut payload = Payload::from(Proposal::from(Command::Register));
+        payload.proposal.flags.is_unsaved = true;
+        for (is_logged_unsaved, kind) in [(false, 2), (true, 4)] {
+            let payload = Payload { is_logged_unsaved, ..payload.clone() };
+            let bytes = Entry::new(at(3, 2, 7), EntryPayload::Normal(payload)).to_bytes();
+            assert_eq!(bytes[25], kind);
+            let read = Entry::from_bytes(bytes.clone()).unwrap();
+            let EntryPayload::Normal(payload) = &read.payload else { panic!("{read:?}") };
+            assert_eq!(payload.proposal.flags.is_unsaved, is_logged_unsaved);
+            assert_eq!(read.to_bytes(), bytes, "a follower stores what it has got");
+        }
+    }
+
     #[test]
     fn the_memory_of_a_small_entry_is_not_underestimated() {
         let put = crate::types::Op::put("a-key-of-usual-length", vec![7; 100]);

@@ -223,6 +223,9 @@ pub(crate) fn random_part_of(time: Duration) -> Duration {
 pub(crate) struct Payload {
     pub(crate) proposal: EncodedProposal,
     pub(crate) trace: WriteTrace,
+    /// Whether the log keeps the proposal's flag `is_unsaved`, so that the followers show the write
+    /// at once too. Only a leader with an anchor sets this.
+    pub(crate) is_logged_unsaved: bool,
 }
 
 impl PartialEq for Payload {
@@ -243,7 +246,7 @@ pub(crate) fn trace_entry(
 
 impl From<EncodedProposal> for Payload {
     fn from(proposal: EncodedProposal) -> Self {
-        Self { proposal, trace: WriteTrace::default() }
+        Self { proposal, trace: WriteTrace::default(), is_logged_unsaved: false }
     }
 }
 

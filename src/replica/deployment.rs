@@ -4,7 +4,7 @@
 use super::autopilot::manager;
 use super::protection::spread_protection;
 use super::roster::Roster;
-use super::saving::AnchoredGateway;
+use super::saving::{AnchoredGateway, readers};
 use crate::anchor::link::AnchorLink;
 use crate::anchor::rules::family_of;
 use crate::api::locate::Presence;
@@ -20,7 +20,7 @@ use crate::raft::Payload;
 use crate::telemetry::metrics::names::Gauged;
 use crate::types::{Alarm, LeaseId, Problem};
 use futures::FutureExt;
-use futures::future::{BoxFuture, ready};
+use futures::future::{BoxFuture, join, ready};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -100,6 +100,9 @@ impl Deployment for Roster {
                     Some(anchored) => anchored.answer_anchor(save, forwarded, deadline).await,
                     None => Ok(Response::Anchor(None)),
                 },
+                Request::Saves(question) if self.anchor.is_some() => {
+                    readers::answer_follower(context, question, deadline).await
+                }
                 Request::Refound => manager::refound(self),
                 _ => Err(Reason::Malformed { what: "request to a deployment".to_owned() }.into()),
             }
@@ -107,7 +110,14 @@ impl Deployment for Roster {
     }
 
     fn run(self: Arc<Self>, context: Arc<MemberContext>) -> BoxFuture<'static, ()> {
-        manager::manage_members(context, self)
+        let Some(anchor) = self.anchor.clone() else {
+            return manager::manage_members(context, self);
+        };
+        context.state.unsaved.begin(context.current_sessions());
+        let manager = manager::manage_members(Arc::clone(&context), self);
+        Box::pin(async move {
+            join(manager, readers::release_readers(&anchor, &context)).await;
+        })
     }
 
     fn presence(&self) -> Presence {

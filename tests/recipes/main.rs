@@ -36,6 +36,7 @@ mod queue;
 mod queue_failures;
 mod queue_model;
 mod roles;
+mod saved_reads;
 mod saves;
 mod service;
 mod shards;

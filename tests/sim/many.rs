@@ -228,6 +228,8 @@ fn scenario_for(mutant: Mutant) -> &'static str {
         | Mutant::BlankIsClaimedAtOnce
         | Mutant::BlankNeedsNoPermit
         | Mutant::SavedDoesNotWait
+        | Mutant::ReadsShowUnsaved
+        | Mutant::WatchesShowUnsaved
         | Mutant::SavedInEarlierGroup
         | Mutant::JointStepIsSkipped
         | Mutant::ForeignDataCounts

@@ -412,6 +412,10 @@ impl DataPosition {
         Self { group: group.into(), term, leader, index }
     }
 
+    pub(crate) fn index(self) -> u64 {
+        self.index
+    }
+
     /// The entry at this position, if that is in the log of `group`.
     pub(crate) fn entry_of(self, group: u128) -> Option<LastEntry> {
         let Self { term, leader, index, .. } = self;

@@ -55,7 +55,8 @@ pub(crate) struct EncodedProposal {
     /// The sender of the write, which the first member sets while authentication is on. It is not part of `bytes`, so
     /// setting it copies nothing.
     pub(crate) caller: Option<Caller>,
-    /// For the leader's gateway. They travel at the end of a request, and never enter the log.
+    /// For the leader's gateway. They travel at the end of a request. The log keeps `is_unsaved`
+    /// beside the proposal, and only with an anchor.
     pub(crate) flags: WriteFlags,
 }
 

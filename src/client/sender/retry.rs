@@ -224,7 +224,11 @@ pub(super) fn after_remote_read(
     if !error.is_retryable_soon() {
         return ReadDecision::Fail;
     }
-    let pause = budgeted_pause(backoff, left, budget);
+    // As with writes, an outage of the anchor must not use up the retries that locks need.
+    let pause = match error.reason().is_of_anchor() {
+        true => backoff.next(),
+        false => budgeted_pause(backoff, left, budget),
+    };
     if !has_time_after(CallTarget::Remote, pause, left) {
         return ReadDecision::OutOfTime;
     }

@@ -287,6 +287,7 @@ impl Gateway {
             Request::Locate(_)
             | Request::Autopilot { .. }
             | Request::Anchor { .. }
+            | Request::Saves(_)
             | Request::Refound => self.ask_deployment(request, deadline),
         }
     }

@@ -53,6 +53,22 @@ pub(crate) struct BatchEffect {
 }
 
 impl Batch {
+    /// The changed keys that no reader may see before an anchor has them, in order.
+    pub(crate) fn changes_to_save<'a>(
+        &'a self,
+        is_session: &'a dyn Fn(LeaseId) -> bool,
+    ) -> impl Iterator<Item = (Revision, &'a Bytes)> {
+        let is_kept = move |image: &Image| !image.lease.is_some_and(is_session);
+        self.key_changes().filter_map(move |(key, change)| {
+            let revision = change.at.revision;
+            let next = self.unsaved_revisions.partition_point(|range| range.end <= revision.get());
+            let next = self.unsaved_revisions.get(next);
+            let is_exempt = next.is_some_and(|range| range.contains(&revision.get()));
+            (!is_exempt && change.prev.iter().chain(&change.new).any(is_kept))
+                .then_some((revision, key))
+        })
+    }
+
     /// Also adds the changes outside sessions to `rows`.
     pub(crate) fn effect_on_anchor(
         &self,

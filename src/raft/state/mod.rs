@@ -19,6 +19,7 @@
 //! | [`threads`] | the apply thread and the flush thread |
 //! | [`watches`] | wakes the watches that a write concerns |
 //! | [`journal`] | notes what the anchor has to save |
+//! | [`unsaved`] | holds readers back until the anchor has saved what they would see |
 //! | [`compaction`] | removes compacted history from the tables |
 //! | [`defragmentation`], [`flush_recorder`] | replace the tables with a smaller copy |
 //! | [`draft`], [`files`] | build a new state beside the current one, and switch to it |
@@ -55,6 +56,7 @@ pub(crate) mod state_machine;
 #[cfg(test)]
 pub(crate) mod tests;
 mod threads;
+pub(crate) mod unsaved;
 pub(crate) mod watches;
 
 use super::LogId;
@@ -175,6 +177,7 @@ pub(crate) struct State {
     pub(crate) watches: Arc<WatchRegistry>,
     pub(crate) lessor: Lessor,
     pub(crate) journal: journal::Journal,
+    pub(crate) unsaved: unsaved::UnsavedChanges,
     /// The snapshots of this state that other members are fetching for a repair.
     pub(crate) repair_sources: RepairSources,
     pub(crate) backups: Backups,
@@ -229,6 +232,7 @@ impl State {
         let progress = StateProgress::of(&version);
         let applier = Applier::new(core);
         Ok(Arc::new(Self {
+            unsaved: unsaved::UnsavedChanges::new(&version),
             version: ArcSwapOption::from_pointee(version),
             generations,
             flush_recorder: FlushRecorder::default(),
@@ -621,6 +625,7 @@ impl State {
         let version = core.state_version();
         let revision = version.revision();
         self.hash_checkpoints().clear();
+        self.unsaved.note_snapshot(&version);
         self.show(version);
         self.measure()?;
         failpoint(Failpoint::SnapshotSwapped);
@@ -672,6 +677,10 @@ impl WatchedState for State {
 
     fn fail(&self, fault: Fault) -> Error {
         self.fail(fault)
+    }
+
+    fn unsaved(&self) -> &unsaved::UnsavedChanges {
+        &self.unsaved
     }
 }
 

@@ -155,8 +155,15 @@ impl<T: Send + Sync + 'static> Reload<T> {
         timeout: Duration,
     ) -> BoxFuture<'a, bool> {
         let of_member = async move {
-            let read = self.client.range(KeyRange::key(&self.rules.key)).timeout(timeout);
-            let Ok(page) = read.consistency(Consistency::Serializable).await else { return false };
+            let read = || {
+                let read = self.client.range(KeyRange::key(&self.rules.key)).timeout(timeout);
+                read.consistency(Consistency::Serializable)
+            };
+            let Ok(page) = read().await else { return false };
+            // Only a read that names its revision waits until the anchor has the value.
+            if read().at(page.revision).await.is_err_and(|error| error.reason().is_of_anchor()) {
+                return false;
+            }
             match page.entries.first() {
                 Some(entry) => self.take_entry(entry, None, updater).await,
                 // A new member lacks all keys until it has received the group's data.

@@ -6,10 +6,12 @@
 //! | [`writes`] | admits a write, appends it, and waits for its save |
 //! | [`permit`] | the wait for a save, and how the permit limits answers and leases |
 //! | [`saver`] | the task that writes to the anchor |
+//! | [`readers`] | tells each member which changes are saved, so that it may show them |
 //! | [`excerpts`] | reads the data for a save from the member's state |
 
 pub(super) mod excerpts;
 mod permit;
+pub(super) mod readers;
 pub(super) mod saver;
 mod writes;
 

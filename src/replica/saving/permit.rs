@@ -114,11 +114,7 @@ impl AnchoredGateway<'_> {
         deadline: Instant,
         ends_at_failure: bool,
     ) -> Result<(), NoSave> {
-        self.anchor.wanted.send_if_modified(|highest| {
-            let is_higher = wanted > *highest;
-            *highest = wanted.max(*highest);
-            is_higher
-        });
+        want_save(self.anchor, wanted);
         // The replica may have founded a recovered group meanwhile, whose saves prove nothing.
         let group = self.context.identity.group;
         let covers =
@@ -228,6 +224,15 @@ impl NoSave {
             _ => Reason::AnchorAway { cause: cause_of_failure(anchor) }.into(),
         }
     }
+}
+
+/// Asks the saver for a save that reaches `wanted`.
+pub(super) fn want_save(anchor: &AnchorLink, wanted: Option<DataPosition>) {
+    anchor.wanted.send_if_modified(|highest| {
+        let is_higher = wanted > *highest;
+        *highest = wanted.max(*highest);
+        is_higher
+    });
 }
 
 pub(super) fn cause_of_failure(anchor: &AnchorLink) -> String {

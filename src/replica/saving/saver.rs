@@ -192,13 +192,19 @@ impl<'a> Saver<'a> {
             Err(SaveFailure::Other(error)) => Some(error.clone()),
         };
         self.log(error.as_ref());
+        let unsaved = &self.leader.state.unsaved;
+        if let Some(cause) = error.clone() {
+            unsaved.note_failure(cause, matches!(outcome, Err(SaveFailure::TooLarge(..))));
+        }
         self.anchor.troubles().saved_state.write_error = error;
         self.anchor.saving.send_modify(|progress| {
             progress.is_failing = matches!(outcome, Err(SaveFailure::Other(_)));
             progress.too_large = None;
             match &outcome {
                 Ok(position) if progress.doubts == before.doubts => {
-                    progress.saved = Some(*position)
+                    // Before the writers get their answers, so that their next reads do not wait.
+                    unsaved.note_saved(position.index());
+                    progress.saved = Some(*position);
                 }
                 Err(SaveFailure::TooLarge(position, _)) => progress.too_large = Some(*position),
                 _ => {}

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A failed comparison, an empty delete, a "not found" and a repeated answer wait too, because
-//! their callers act on them. Writes that concern only sessions never wait.
+//! their callers act on them. Writes that concern only sessions, and those of `Client::unsaved`,
+//! wait only if their transaction has read an [unsaved change](crate::raft::state::unsaved).
 //!
 //! Invariant: once a save has failed, no write waits here. The client repeats it instead, so that
 //! waiting writes take no capacity from locks.
@@ -16,7 +17,7 @@ use super::AnchoredGateway;
 use super::permit::{before_timeout, cause_of_failure};
 use crate::api::auth::PolicyChange;
 use crate::api::level::Level;
-use crate::api::{Applied, Command, EncodedProposal};
+use crate::api::{Applied, Command, EncodedProposal, WriteFlags};
 use crate::error::{Error, ErrorKind, Reason};
 use crate::fault::{Mutant, mutant};
 use crate::member::requests::forwarding::Attempt;
@@ -24,6 +25,7 @@ use crate::member::requests::measurements::WriteProgress;
 use crate::mvcc::{LEASE_BYTES, TxnReach};
 use crate::raft::Payload;
 use crate::raft::state::journal::{NoRoom, ReservedRoom};
+use crate::raft::state::unsaved::InGap;
 use crate::types::{LeaseId, OpResult, TxnOutcome};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -80,10 +82,17 @@ impl AnchoredGateway<'_> {
             }
             let mut answers = Vec::new();
             if !admitted.is_empty() {
-                answers = self.gateway.append(&admitted, forwarded, deadline, progress).await;
+                let logs_flag = self.context.level.current() >= Level::SAVED_READS;
+                let mark = |payload: &&Payload| Payload {
+                    is_logged_unsaved: logs_flag && payload.proposal.flags.is_unsaved,
+                    ..(*payload).clone()
+                };
+                let marked: Vec<Payload> = admitted.iter().map(mark).collect();
+                let marked: Vec<&Payload> = marked.iter().collect();
+                answers = self.gateway.append(&marked, forwarded, deadline, progress).await;
             }
             drop(rooms);
-            self.await_saves(&admitted_needs, &mut answers, deadline).await;
+            self.await_saves(&admitted, &admitted_needs, &mut answers, deadline).await;
             self.keep_within_permit(&mut answers);
             let mut answers = answers.into_iter();
             refusals.into_iter().filter_map(|refusal| refusal.or_else(|| answers.next())).collect()
@@ -174,10 +183,16 @@ impl AnchoredGateway<'_> {
     }
 
     /// Waits for one save for all `answers` that need it, and makes them errors if it fails.
-    async fn await_saves(&self, needs: &[SaveNeed], answers: &mut [Attempt], deadline: Instant) {
+    async fn await_saves(
+        &self,
+        batch: &[&Payload],
+        needs: &[SaveNeed],
+        answers: &mut [Attempt],
+        deadline: Instant,
+    ) {
         let journal = &self.context.state.journal;
         let mut waiting = Vec::new();
-        for (need, answer) in needs.iter().zip(answers) {
+        for ((payload, need), answer) in batch.iter().zip(needs).zip(answers) {
             let Attempt::Answered(outcome) = answer else { continue };
             let waits = match outcome {
                 // `need.waits` is from another state, above all if this is a repeated answer.
@@ -187,7 +202,7 @@ impl AnchoredGateway<'_> {
                 Ok(_) => need.waits,
                 Err(error) => need.waits && shows_data(error),
             };
-            if waits {
+            if waits || outcome.as_ref().is_ok_and(|applied| self.shows_unsaved(payload, applied)) {
                 waiting.push(outcome);
             }
         }
@@ -197,7 +212,8 @@ impl AnchoredGateway<'_> {
         if waiting.is_empty() {
             return;
         }
-        let wanted = self.context.needed_position();
+        let held = self.context.state.unsaved.needed().map(|entry| self.context.position_of(entry));
+        let wanted = self.context.needed_position().max(held);
         let Err(cause) = self.await_save(wanted, before_timeout(deadline), true).await else {
             return;
         };
@@ -207,6 +223,21 @@ impl AnchoredGateway<'_> {
                 Err(_) => cause.refusal(self.anchor),
             });
         }
+    }
+
+    /// Whether the answer to a transaction depends on a change that is not saved.
+    fn shows_unsaved(&self, Payload { proposal, .. }: &Payload, applied: &Applied) -> bool {
+        let unsaved = &self.context.state.unsaved;
+        if unsaved.is_empty() {
+            return false;
+        }
+        // A repeated answer has the short form of a put, also if the transaction has conditions.
+        let Applied::Txn(outcome) = applied.clone().expanded() else { return false };
+        // A lock must not wait for the first save of a leader that has just started.
+        let in_gap =
+            if proposal.flags == WriteFlags::OF_SESSION { InGap::GoOn } else { InGap::Wait };
+        let Ok(Command::Txn(txn)) = proposal.command() else { return false };
+        unsaved.shown_by(&txn, &outcome, in_gap).is_some()
     }
 }
 

@@ -381,6 +381,7 @@ impl Fake {
             | Request::Refound
             | Request::Load
             | Request::RevisionMarks
+            | Request::Saves(_)
             | Request::Auth(_)
             | Request::Introduce(_)
             | Request::Backup { .. }

@@ -28,6 +28,8 @@ pub struct Acknowledged {
     /// Whether each key has to exist.
     keys: BTreeMap<String, bool>,
     latest_put: Option<String>,
+    /// The key of the latest put that has begun.
+    pub latest_attempt: Option<String>,
     numbers: BTreeSet<i64>,
     /// The least value of each setting.
     settings: BTreeMap<String, u64>,
@@ -94,6 +96,7 @@ impl AnchoredWork {
                 Promise::Setting(key, value)
             }
             _ => {
+                self.done.lock().unwrap().acknowledged.latest_attempt = Some(key.clone());
                 client.put(&key, vec![7; 70]).timeout(PUT_TIMEOUT).await?;
                 Promise::Put(key)
             }

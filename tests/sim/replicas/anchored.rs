@@ -112,6 +112,7 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
     let done = done.lock().unwrap();
     counts.insert("saved writes".to_owned(), done.saved.len() as u64);
     counts.insert("judged writes".to_owned(), done.acknowledged.count);
+    counts.insert("judged reads".to_owned(), done.shown.count());
     counts.insert("slots".to_owned(), done.slots.len() as u64);
     counts.insert("refused settings".to_owned(), done.refused_settings.load(Ordering::Relaxed));
     run.report(seed, name.to_owned(), counts)
@@ -425,6 +426,11 @@ impl Run {
         else {
             return;
         };
+        let losses = self.store().losses.clone();
+        let taken_back = done.lock().unwrap().shown.taken_back(&losses);
+        for shown in taken_back {
+            self.fleet.book.violation(format!("taken back: {shown}"));
+        }
         let read =
             |it: quorate::Client| async move { it.range(KeyRange::prefix("h")).read_all().await };
         let Some((stored, _)) = self.fleet.request(host, read) else { return };

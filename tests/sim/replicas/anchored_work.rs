@@ -3,6 +3,7 @@
 use super::acknowledged::Acknowledged;
 use super::anchored::PERMIT;
 use super::process::{Ack, HEARTBEAT, Process};
+use super::readers::Shown;
 use super::rollouts::{Ledger, Service};
 use super::settings::Settings;
 use super::store::{Store, StoreClient};
@@ -66,6 +67,7 @@ pub struct Done {
     /// Whether the anchor has lost both objects, and so promises nothing about the data.
     pub is_wiped: bool,
     pub acknowledged: Acknowledged,
+    pub shown: Shown,
     pub has_old_replicas: bool,
     pub refused_settings: Arc<AtomicU64>,
 }
@@ -114,6 +116,8 @@ impl AnchoredWork {
         tokio::join!(
             repeat(4, || process.write(&unsaved)),
             repeat(1, || self.write_saved(&process, &client)),
+            repeat(2, || self.read_saved(&process, &client)),
+            repeat(1, || self.watch_saved(&process, &client)),
             repeat(7, || self.read_anchor(&process)),
             repeat(15, || self.save(&process, &client)),
             repeat(1, || self.hold(&process, &client)),

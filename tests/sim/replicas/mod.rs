@@ -19,6 +19,7 @@ mod lasting;
 mod moved;
 mod operator;
 mod process;
+mod readers;
 mod rollouts;
 mod saves;
 mod settings;

@@ -29,6 +29,7 @@ pub(crate) fn rule(request: &Request) -> Rule {
         Request::Bootstrap(_)
         | Request::Join { .. }
         | Request::ReadIndex
+        | Request::Saves(_)
         | Request::Introduce(_)
         | Request::Locate(_) => Rule::MembersOnly,
         Request::Propose { .. }

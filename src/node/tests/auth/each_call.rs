@@ -113,6 +113,14 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (Request::Refound, Served::Role("operate")),
         (Request::Backup { transfer: 1, offset: 7 }, Served::Role("backup")),
         (Request::ReadIndex, Served::Members),
+        (
+            Request::Saves(crate::api::SavesQuestion {
+                revision: 1.into(),
+                has_gap: false,
+                knows_failure: false,
+            }),
+            Served::Members,
+        ),
         (Request::Bootstrap(Bytes::new()), Served::Members),
         (Request::Join { join, forwarded }, Served::Members),
         (Request::Introduce(Arc::new(MemberProfile::empty())), Served::Members),

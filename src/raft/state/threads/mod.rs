@@ -400,7 +400,9 @@ impl Applier {
         state.journal.note(&batch);
         count_leases(&state.metrics, &batch.leases, &batch.outcomes);
         state.hash_checkpoints().note(&batch.checkpoints);
-        state.show(self.core.state_version());
+        let version = self.core.state_version();
+        state.unsaved.note(&batch, &version);
+        state.show(version);
         failpoint(Failpoint::StatePublished);
         failpoint(Failpoint::WatchWake);
         state.watches.wake(batch.touched(), batch.revision);

@@ -18,7 +18,8 @@
 //! Invariants
 //! - No event can be missed. A cursor is in the index before its history is read, and a commit is visible before its
 //!   cursors are woken. A call takes the ready cursors first, and only then opens the view of the state that it reads.
-//! - A cursor that is not ready has seen all revisions up to `WatchRegistry::woken`.
+//! - A cursor that is neither ready nor held has seen all revisions up to `WatchRegistry::woken`. A cursor is *held* if
+//!   its next event is [not saved](super::unsaved) yet. The other cursors of its stream go on.
 //! - Events are read only if the policy of the same view allows it. A change of the policy wakes all cursors.
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
 //! - The member numbers its answers, and each call carries the number of the last answer that the caller has received.
@@ -27,6 +28,7 @@
 //! - If the member has failed or was removed, a caller gets that error after it has received all events that the member
 //!   can still read.
 
+use super::unsaved::UnsavedChanges;
 use crate::api::{Cursor, CursorId, CursorUpdate, Position, WatchRequest, WatchResponse};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
@@ -62,6 +64,8 @@ const CURSORS_MAX: usize = 1 << 20;
 const STREAMS_MAX: usize = 2;
 /// A call pushes no more steps once the stream keeps this many cursors to undo them.
 const UNDO_CURSORS_MAX: usize = 64;
+/// The most cursors whose progress one answer reports one by one.
+const REPORTED_CURSORS_MAX: usize = 1 << 14;
 /// The value of `Cursors::last_call` in a removed stream. No call has a higher number, so every call is outdated.
 const FORGOTTEN: u64 = u64::MAX;
 
@@ -72,6 +76,8 @@ pub(crate) trait WatchedState: Debug + Send + Sync {
 
     /// Reports a fault of this member, and returns it as the error for the caller.
     fn fail(&self, fault: Fault) -> Error;
+
+    fn unsaved(&self) -> &UnsavedChanges;
 }
 
 /// All streams and cursors of this member, and the index that finds the cursors to wake.
@@ -211,6 +217,15 @@ impl Ranges {
     }
 }
 
+/// What a call does if no cursor has events.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WithoutEvents {
+    Wait,
+    Answer,
+    /// Answers, and tells the progress of each watch.
+    Report,
+}
+
 /// One caller's set of cursors.
 #[derive(Debug, Default)]
 struct Stream {
@@ -225,6 +240,9 @@ struct Cursors {
     range_bytes: usize,
     /// The cursors that may have events to read.
     ready: BTreeSet<CursorId>,
+    /// The cursors that wait for a save. They become ready when the count of releases has passed `held_at`.
+    held: BTreeSet<CursorId>,
+    held_at: u64,
     /// The cursors that are being read without the lock, with their positions before the read.
     reading: Vec<(CursorId, Cursor)>,
     /// The cursor at which the next read begins: the first cursor that the previous read did not reach. This keeps
@@ -249,9 +267,9 @@ impl Stream {
 
     fn wake(&self, cursor: CursorId, revision: Revision) {
         let mut cursors = self.cursors();
-        let Cursors { waiting, ready, .. } = &mut *cursors;
+        let Cursors { waiting, ready, held, .. } = &mut *cursors;
         let Some(waiting) = waiting.get_mut(&cursor) else { return };
-        if ready.insert(cursor) {
+        if !held.contains(&cursor) && ready.insert(cursor) {
             // Move the cursor forward to this revision: it was not ready, so it has no unread event before it. The
             // cursor then need not read the history in between, and stays valid if that history is compacted.
             waiting.next = waiting.next.max(Position::start_of(revision));
@@ -329,6 +347,8 @@ impl WatchStreams {
         let Some((number, stream)) = self.stream(&follow) else {
             return Ok(WatchResponse::UnknownStream);
         };
+        let asks_for_progress =
+            follow.wait.is_zero() && follow.added.is_empty() && follow.removed.is_empty();
         let Some(call) = self.begin(number, &stream, follow)? else {
             return Ok(WatchResponse::UnknownStream);
         };
@@ -339,7 +359,11 @@ impl WatchStreams {
                 let cause = self.watches.ended.get().cloned();
                 return Err(cause.unwrap_or_else(|| Reason::Closed.into()));
             }
-            if let Some(answer) = self.answer(number, &stream, call, bytes_max, false)?
+            // Count before the read, so that a release during the read is not missed.
+            let releases = *self.state.unsaved().releases().borrow();
+            stream.cursors().retry_held(releases);
+            if let Some(answer) =
+                self.answer(number, &stream, call, bytes_max, WithoutEvents::Wait)?
                 && !(self.may_push(&stream) && push(&answer))
             {
                 return Ok(answer);
@@ -356,14 +380,29 @@ impl WatchStreams {
                 return Err(cause.clone());
             }
             let has_news = self.told_stale.load(Ordering::Acquire) != self.watches.is_stale();
-            let is_idle =
-                has_news || matches!(select(pin!(woken), timer.as_mut()).await, Either::Right(_));
+            let released = pin!(self.released(&stream, releases));
+            let woken = pin!(woken);
+            let is_idle = has_news
+                || matches!(
+                    select(select(woken, released), timer.as_mut()).await,
+                    Either::Right(_)
+                );
             failpoint(Failpoint::WatchWoken);
             if is_idle {
-                let answer = self.answer(number, &stream, call, bytes_max, true)?;
+                let empty =
+                    if asks_for_progress { WithoutEvents::Report } else { WithoutEvents::Answer };
+                let answer = self.answer(number, &stream, call, bytes_max, empty)?;
                 return Ok(answer.unwrap_or(WatchResponse::UnknownStream));
             }
         }
+    }
+
+    /// Completes when the held cursors of a stream are worth another read: the count of releases has passed `seen`.
+    async fn released(&self, stream: &Stream, seen: u64) {
+        if stream.cursors().held.is_empty() {
+            return std::future::pending().await;
+        }
+        _ = self.state.unsaved().releases().subscribe().wait_for(|count| *count != seen).await;
     }
 
     /// Whether the latest step may be pushed. A push cannot report staleness. And if more events are ready, this call
@@ -459,16 +498,17 @@ impl WatchStreams {
         Ok(Some(cursors.last_call))
     }
 
-    /// Reads the ready cursors and returns an answer with their events. Without events, returns an empty answer if
-    /// `idle` is true, and `None` otherwise. Returns `UnknownStream` if the call is outdated.
+    /// Reads the ready cursors and returns an answer with their events. Without events, does what `empty`
+    /// says. Returns `UnknownStream` if the call is outdated.
     fn answer(
         &self,
         number: u64,
         stream: &Arc<Stream>,
         call: u64,
         bytes_max: usize,
-        idle: bool,
+        empty: WithoutEvents,
     ) -> Result<Option<WatchResponse>, Error> {
+        let idle = empty != WithoutEvents::Wait;
         // Read `woken` before taking the ready cursors. Then every cursor with an unread event up to that revision is
         // already marked as ready, and the answer cannot claim more progress than the cursors have made.
         let progress = self.watches.woken();
@@ -485,14 +525,18 @@ impl WatchStreams {
         // The history is read without the stream's lock, so that a slow reader does not delay commits.
         let fail = |fault| self.state.fail(fault);
         let view = self.state.view().map_err(fail)?;
-        let read = read(&view, reading, bytes_max, self.check.as_ref()).map_err(fail)?;
+        let read = read(&view, self.state.unsaved(), reading, bytes_max, self.check.as_ref())
+            .map_err(fail)?;
         let mut ended = Vec::new();
         let answer = {
             let mut cursors = stream.cursors();
             if cursors.last_call != call {
                 return Ok(Some(stream.outdated_call()));
             }
-            let updates = cursors.finish_reading(read, &mut ended);
+            let mut updates = cursors.finish_reading(read, &mut ended);
+            if empty == WithoutEvents::Report && !cursors.held.is_empty() {
+                cursors.report_quiet(progress, &mut updates);
+            }
             if updates.is_empty() && !idle {
                 return Ok(None);
             }
@@ -538,7 +582,7 @@ impl Cursors {
     /// Makes every cursor ready. Cursors that were not ready have seen everything before `seen`.
     fn wake_all(&mut self, seen: Position) {
         for (id, cursor) in &mut self.waiting {
-            if self.ready.insert(*id) {
+            if self.ready.insert(*id) && !self.held.contains(id) {
                 cursor.next = cursor.next.max(seen);
             }
         }
@@ -553,6 +597,7 @@ impl Cursors {
 
     fn take(&mut self, id: CursorId) -> Option<Cursor> {
         self.ready.remove(&id);
+        self.held.remove(&id);
         let cursor = self.waiting.remove(&id)?;
         self.range_bytes -= cursor.range.bytes();
         Some(cursor)
@@ -579,6 +624,32 @@ impl Cursors {
         (self.received, self.answered) = (received, received);
     }
 
+    /// Makes the held cursors ready if the count of `releases` has risen since they were read.
+    fn retry_held(&mut self, releases: u64) {
+        if std::mem::replace(&mut self.held_at, releases) != releases {
+            self.ready.append(&mut self.held);
+        }
+    }
+
+    /// Adds an update for each cursor that has seen all events up to `progress`. The progress of the whole stream stays
+    /// behind a held cursor, and a caller that asks for the progress of another watch must not wait for that save.
+    fn report_quiet(&self, progress: Revision, updates: &mut Vec<(CursorId, CursorUpdate)>) {
+        let updated: BTreeSet<CursorId> = updates.iter().map(|(id, _)| *id).collect();
+        let is_quiet = |id| ![&self.ready, &self.held, &updated].iter().any(|ids| ids.contains(id));
+        for (id, cursor) in
+            self.waiting.iter().filter(|(id, _)| is_quiet(*id)).take(REPORTED_CURSORS_MAX)
+        {
+            let next = Position::start_of(progress.next());
+            if cursor.next.sub == 0 {
+                let next = next.max(cursor.next);
+                updates.push((
+                    *id,
+                    CursorUpdate::Changes { changes: Vec::new(), next, fragment: false },
+                ));
+            }
+        }
+    }
+
     /// Whether any cursor may have unread events: the last read did not finish it, or a commit has woken it since.
     fn has_more_to_read(&self) -> bool {
         !self.ready.is_empty()
@@ -593,6 +664,7 @@ impl Cursors {
         let next: Vec<CursorId> = in_order.take(CURSORS_AT_ONCE).copied().collect();
         for id in &next {
             self.ready.remove(id);
+            self.held.remove(id);
         }
         let cursor = |id| Some((id, self.waiting.get(&id)?.clone()));
         let next: Vec<(CursorId, Cursor)> = next.into_iter().filter_map(cursor).collect();
@@ -625,12 +697,16 @@ impl Cursors {
         self.resume_at = left.or_else(behind_last).unwrap_or(CursorId(0));
         for ((id, read), (_, was)) in read.into_iter().zip(std::mem::take(&mut self.reading)) {
             let Some(waiting) = self.waiting.get_mut(&id) else { continue };
+            if matches!(read, Read::Held(_)) {
+                self.held.insert(id);
+            }
             match read {
                 Read::Postponed => {
                     waiting.next = was.next;
                     self.ready.insert(id);
                 }
-                Read::Events(Events { changes, next, fragment, more }) => {
+                Read::Events(events) | Read::Held(events) => {
+                    let Events { changes, next, fragment, more } = events;
                     // Continue at `next`, where the read has stopped. A wake-up during the read may have moved the
                     // cursor further, but keeping that position could skip events that were not read.
                     waiting.next = next;
@@ -656,10 +732,10 @@ impl Cursors {
         updates
     }
 
-    /// The revision up to which every cursor has seen all events. Cursors that are not ready have seen all events up to
-    /// `progress`.
+    /// The revision up to which every cursor has seen all events. Cursors that are neither ready nor held have seen all
+    /// events up to `progress`.
     fn seen(&self, progress: Revision) -> Revision {
-        let behind = self.ready.iter().filter_map(|id| self.waiting.get(id));
+        let behind = self.ready.iter().chain(&self.held).filter_map(|id| self.waiting.get(id));
         let behind = behind.map(|cursor| cursor.next.revision.get().saturating_sub(1)).min();
         Revision::from(progress.get().min(behind.unwrap_or(u64::MAX)))
     }

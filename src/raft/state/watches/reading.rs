@@ -3,6 +3,7 @@
 use crate::api::{Cursor, CursorId};
 use crate::error::{Fault, Reason};
 use crate::mvcc::{Events, PolicyState, View};
+use crate::raft::state::unsaved::UnsavedChanges;
 use crate::types::KeyRange;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -30,6 +31,8 @@ impl std::fmt::Debug for RangeCheck {
 /// The result of reading one cursor.
 pub(super) enum Read {
     Events(Events),
+    /// The events end before a change that the anchor has not saved yet.
+    Held(Events),
     /// The watch ends, because the history at the cursor's position was compacted, or the caller may not read its range.
     Ended(Reason),
     /// The cursor was not read, because the answer was full or the time was up.
@@ -39,6 +42,7 @@ pub(super) enum Read {
 /// Reads the events of the cursors, up to `bytes_max` in total. The first cursor is always read.
 pub(super) fn read(
     view: &View,
+    unsaved: &UnsavedChanges,
     cursors: Vec<(CursorId, Cursor)>,
     bytes_max: usize,
     check: Option<&RangeCheck>,
@@ -55,13 +59,19 @@ pub(super) fn read(
             bytes_left = bytes_left.saturating_sub(DENIED_BYTES + 4 * cursor.range.bytes());
             Read::Ended(denial)
         } else {
-            match view.events(&cursor, view.revision(), bytes_left)? {
+            let held = unsaved.first_held(&cursor).filter(|held| *held <= view.revision());
+            let upto = held.map_or(view.revision(), |held| held.get().saturating_sub(1).into());
+            match view.events(&cursor, upto, bytes_left)? {
                 Ok(events) => {
                     let bytes: usize = events.changes.iter().map(changes_bytes).sum();
                     let has_update = events.more || !events.changes.is_empty();
                     bytes_left = bytes_left
                         .saturating_sub(bytes + if has_update { UPDATE_BYTES } else { 0 });
-                    Read::Events(events)
+                    if held.is_some() && !events.more {
+                        Read::Held(events)
+                    } else {
+                        Read::Events(events)
+                    }
                 }
                 Err(reason) => {
                     bytes_left = bytes_left.saturating_sub(ENDED_BYTES);

@@ -1,0 +1,85 @@
+//! The readers in each replica with an anchor, and their judge: no reader has seen a change that a
+//! recovery takes back. That holds from level 7 on, unless the store itself has lost data.
+//!
+//! They read the keys of [`super::acknowledged`], preferably one whose put is in flight.
+
+use super::anchored_work::AnchoredWork;
+use super::process::Process;
+use quorate::admin::LostWrites;
+use quorate::{Client, Error, Event, KeyRange, KeyValue, Op, OpResult, Revision};
+use std::collections::BTreeMap;
+
+/// The changes that readers have seen, each with its first reader.
+#[derive(Default)]
+pub struct Shown(BTreeMap<Revision, String>);
+
+impl Shown {
+    pub fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// The changes that one of the `losses` has taken back.
+    pub fn taken_back(&self, losses: &[LostWrites]) -> Vec<String> {
+        let is_lost =
+            |revision| losses.iter().any(|loss| loss.after < revision && revision < loss.before);
+        let lost = self.0.iter().filter(|(revision, _)| is_lost(**revision));
+        lost.map(|(revision, reader)| format!("{reader} at revision {revision}")).collect()
+    }
+}
+
+impl AnchoredWork {
+    /// Reads the key of the latest put, in one of the ways that promise a saved value.
+    pub async fn read_saved(&self, process: &Process, client: &Client) -> Result<(), Error> {
+        let Some(key) = self.done.lock().unwrap().acknowledged.latest_attempt.clone() else {
+            return Ok(());
+        };
+        let way = process.shared.lock().unwrap().dice.roll(4);
+        let (reader, found) = match way {
+            0 => ("a get", client.get(&key).await?),
+            1 => ("a range", client.range(KeyRange::prefix(&key)).await?.entries.pop()),
+            2 => {
+                let revision = client.range(KeyRange::key("never written")).await?.revision;
+                let read = client.get(&key).at(revision);
+                (
+                    "the second read of a transaction",
+                    read.consistency(quorate::Consistency::Serializable).await?,
+                )
+            }
+            _ => {
+                let unsaved = client.unsaved();
+                let txn = unsaved.txn().then(Op::get(&key)).then(Op::delete("never written"));
+                match txn.await?.results.swap_remove(0) {
+                    OpResult::Get(found) => ("an unsaved write", found),
+                    other => unreachable!("{other:?}"),
+                }
+            }
+        };
+        if let Some(entry) = found {
+            self.note_shown(process, reader, &entry);
+        }
+        Ok(())
+    }
+
+    pub async fn watch_saved(&self, process: &Process, client: &Client) -> Result<(), Error> {
+        let mut watch = client.watch(KeyRange::prefix("h")).await?;
+        loop {
+            for event in watch.recv().await?.events {
+                if let Event::Put { kv, .. } = event {
+                    self.note_shown(process, "a watch", &kv);
+                }
+            }
+        }
+    }
+
+    fn note_shown(&self, process: &Process, reader: &str, entry: &KeyValue) {
+        let key = String::from_utf8_lossy(&entry.key);
+        // The other keys with this name begin as unsaved writes.
+        let has_waited = key.contains("/saved/") && !entry.value.is_empty();
+        let mut done = self.done.lock().unwrap();
+        let has_level = !done.has_old_replicas && !self.holds_level;
+        if has_waited && has_level && !process.book.has_stopped(process.host) {
+            let text = format!("{reader} on h{} has shown {key}", process.host);
+            done.shown.0.entry(entry.mod_revision).or_insert(text);
+        }
+    }
+}

@@ -58,7 +58,7 @@ pub(crate) trait Deployment: Debug + Send + Sync {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), Error>>;
 
-    /// Answers a request about the deployment: `Locate`, `Autopilot`, `Anchor`, `Saves` or `Refound`.
+    /// Answers a request about the deployment: `Locate`, `Autopilot`, `Anchor` or `Refound`.
     fn answer<'a>(
         &'a self,
         gateway: &'a Gateway,

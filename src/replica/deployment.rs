@@ -100,9 +100,6 @@ impl Deployment for Roster {
                     Some(anchored) => anchored.answer_anchor(save, forwarded, deadline).await,
                     None => Ok(Response::Anchor(None)),
                 },
-                Request::Saves(question) if self.anchor.is_some() => {
-                    readers::answer_follower(context, question, deadline).await
-                }
                 Request::Refound => manager::refound(self),
                 _ => Err(Reason::Malformed { what: "request to a deployment".to_owned() }.into()),
             }

@@ -255,6 +255,9 @@ impl Gateway {
             Request::Queries(queries) => self.answer_queries(queries, times),
             Request::ReadIndex => Box::pin(async move { self.read_index(deadline).await }),
 
+            // saved_reads.rs
+            Request::Saves(question) => self.answer_saves(question, deadline),
+
             // leases.rs
             Request::KeepAlive { leases, forwarded } => {
                 Box::pin(async move { self.keep_alive(leases, forwarded, deadline).await })
@@ -287,7 +290,6 @@ impl Gateway {
             Request::Locate(_)
             | Request::Autopilot { .. }
             | Request::Anchor { .. }
-            | Request::Saves(_)
             | Request::Refound => self.ask_deployment(request, deadline),
         }
     }

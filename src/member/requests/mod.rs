@@ -9,6 +9,7 @@
 //! | [`caller`] | says who calls: a client in this process, a remote client, or another member |
 //! | [`writes`] | appends writes to the log, and repeats those that no leader has appended |
 //! | [`reads`] | answers reads from this member's state, after a ReadIndex round if they are linearizable |
+//! | [`saved_reads`] | with an anchor: holds a read back until the changes that it shows are saved |
 //! | [`leases`] | renews leases, and reports their status |
 //! | [`watches`] | answers the calls of watch streams, and pushes rare steps |
 //! | [`admin`] | answers the requests about members, leadership, users, backups and status |
@@ -28,5 +29,6 @@ pub(crate) mod gateway;
 mod leases;
 pub(crate) mod measurements;
 mod reads;
+mod saved_reads;
 mod watches;
 mod writes;

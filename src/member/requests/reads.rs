@@ -5,25 +5,21 @@
 //! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
 //!
 //! In a group with an anchor, the answer then waits until the changes that it shows are
-//! [saved](crate::raft::state::unsaved). The read is not repeated, so a key that is written all the time cannot starve it.
+//! [saved](super::saved_reads).
 
 use super::forwarding::{late, out_of_time};
 use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestRecord, RequestTimes, kind_of_txn, record_immediate};
+use super::saved_reads::names_revision;
 use crate::api::{self, Query, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::mvcc::{self, View};
 use crate::raft::run_blocking;
-use crate::raft::state::unsaved::InGap;
 use crate::telemetry::metrics::names::RequestKind;
 use crate::types::{Consistency, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
-use futures::future::BoxFuture;
-use futures::{FutureExt, select_biased};
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// When the results of a batch of queries exceed this many bytes, the remaining queries are refused. The last result
 /// can overshoot this number by one value, and the response still stays below the size limit for responses.
@@ -32,8 +28,6 @@ const QUERIES_BYTES: usize = 4 << 20;
 const SHORT_READ_KEYS: usize = 8;
 /// A batch of queries yields to other tasks each time it has answered this many queries.
 const QUERIES_PER_POLL: usize = 32;
-/// A wait for a save ends at most this long before its deadline.
-const CAUSE_AHEAD: Duration = Duration::from_millis(100);
 
 impl Gateway {
     /// Answers a serializable read at once, if this member has reached the query's `revision_min` and the read needs no
@@ -87,49 +81,6 @@ impl Gateway {
             self.wait_until_saved(revision, deadline).await?;
         }
         Ok(outcome)
-    }
-
-    /// Also returns the revision that has to be saved before the caller may get the outcome.
-    fn read_with_unsaved(&self, query: &Query) -> Result<(TxnOutcome, Option<Revision>), Error> {
-        let outcome = self.read(query)?;
-        let in_gap = match query.consistency {
-            Consistency::Linearizable => InGap::Wait,
-            // A transaction of several reads, here as in etcd's client, makes only the first one
-            // linearizable, and pins the others to its revision. In a gap they go on, because
-            // without a leader that gap would last, and with it a serializable read in pages.
-            Consistency::Serializable if names_revision(&query.txn) => InGap::GoOn,
-            Consistency::Serializable => return Ok((outcome, None)),
-        };
-        let unsaved = self.context.state.unsaved.shown_by(&query.txn, &outcome, in_gap);
-        Ok((outcome, unsaved))
-    }
-
-    fn wait_until_saved(
-        &self,
-        revision: Revision,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            let unsaved = &self.context.state.unsaved;
-            let mut releases = unsaved.releases().subscribe();
-            let mut waits_ended = self.context.waits_ended.subscribe();
-            // End a little early, so that a caller in this process gets the cause, and not its own timeout.
-            let left = self.before_answer(deadline).saturating_duration_since(Instant::now());
-            let mut late = pin!(sleep(left - (left / 20).min(CAUSE_AHEAD)).fuse());
-            while !unsaved.is_settled(revision) {
-                // Once saves fail, a remote client repeats its read itself. Otherwise waiting reads
-                // could take all calls of its connection, which its locks need too.
-                if self.caller.is_remote() && unsaved.failure().is_some() {
-                    return Err(not_saved(unsaved.failure()));
-                }
-                select_biased! {
-                    _ = releases.changed().fuse() => {}
-                    () = waits_ended.wait_for(|ended| *ended).map(drop) => return Err(Reason::NoLeader.into()),
-                    () = late => return Err(not_saved(unsaved.failure())),
-                }
-            }
-            Ok(())
-        })
     }
 
     pub(super) fn answer_queries(self, queries: Vec<Query>, times: RequestTimes) -> ResponseFuture {
@@ -315,22 +266,6 @@ impl Gateway {
         drop(permits);
         done
     }
-}
-
-/// The error for a read whose change was not saved in time.
-fn not_saved(failure: Option<String>) -> Error {
-    let slow = "the read would show a change that is not saved yet: check the anchor's store";
-    Reason::AnchorAway { cause: failure.unwrap_or_else(|| slow.to_owned()) }.into()
-}
-
-/// Whether a transaction reads at a revision of the caller's choice.
-fn names_revision(txn: &TxnOp) -> bool {
-    txn.operations().any(|op| match &op.0 {
-        OpKind::Get(get) => get.at.is_some(),
-        OpKind::Range(range) => range.at.is_some(),
-        OpKind::Txn(nested) => names_revision(nested),
-        OpKind::Put(_) | OpKind::Delete(_) => false,
-    })
 }
 
 /// Whether a transaction reads a range, or more than a few keys.

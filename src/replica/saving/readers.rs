@@ -12,9 +12,8 @@ use crate::error::{Error, Reason};
 use crate::member::context::MemberContext;
 use crate::raft::leadership::tracker::LeadershipTerm;
 use futures::{FutureExt, select_biased};
-use std::pin::pin;
 use std::sync::Arc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
 /// Runs for as long as the member does.
 pub(in crate::replica) async fn release_readers(anchor: &AnchorLink, member: &MemberContext) -> ! {
@@ -60,37 +59,5 @@ async fn ask_leader(
             Ok(())
         }
         _ => Err(Reason::Malformed { what: "answer of the leader".to_owned() }.into()),
-    }
-}
-
-/// Answers a follower as soon as there are news for it, or after half of its time.
-pub(in crate::replica) async fn answer_follower(
-    member: &MemberContext,
-    question: SavesQuestion,
-    deadline: Instant,
-) -> Result<Response, Error> {
-    let unsaved = &member.state.unsaved;
-    let mut releases = unsaved.releases().subscribe();
-    // A follower can apply an entry before its leader does.
-    let mut progress = member.state.progress_changes();
-    let mut waits_ended = member.waits_ended.subscribe();
-    let mut late = pin!(sleep_until(deadline - (deadline - Instant::now()) / 2).fuse());
-    loop {
-        let is_behind = progress.borrow_and_update().revision < question.revision;
-        let (answer, has_news) = unsaved.answer(question);
-        let applied = async {
-            if !is_behind || progress.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        if !has_news {
-            select_biased! {
-                _ = releases.changed().fuse() => continue,
-                () = applied.fuse() => continue,
-                () = waits_ended.wait_for(|ended| *ended).map(drop) => return Err(Reason::NoLeader.into()),
-                () = late => {}
-            }
-        }
-        return Ok(Response::Saves(Arc::new(answer)));
     }
 }

@@ -361,7 +361,7 @@ impl WatchStreams {
             }
             // Count before the read, so that a release during the read is not missed.
             let releases = *self.state.unsaved().releases().borrow();
-            stream.cursors().retry_held(releases);
+            stream.cursors().retry_held(call, releases);
             if let Some(answer) =
                 self.answer(number, &stream, call, bytes_max, WithoutEvents::Wait)?
                 && !(self.may_push(&stream) && push(&answer))
@@ -625,8 +625,9 @@ impl Cursors {
     }
 
     /// Makes the held cursors ready if the count of `releases` has risen since they were read.
-    fn retry_held(&mut self, releases: u64) {
-        if std::mem::replace(&mut self.held_at, releases) != releases {
+    fn retry_held(&mut self, call: u64, releases: u64) {
+        // An outdated call could store a later count while the current call is about to hold a cursor.
+        if self.last_call == call && std::mem::replace(&mut self.held_at, releases) != releases {
             self.ready.append(&mut self.held);
         }
     }

@@ -426,14 +426,17 @@ impl Run {
         else {
             return;
         };
-        let losses = self.store().losses.clone();
-        let taken_back = done.lock().unwrap().shown.taken_back(&losses);
-        for shown in taken_back {
-            self.fleet.book.violation(format!("taken back: {shown}"));
-        }
-        let read =
-            |it: quorate::Client| async move { it.range(KeyRange::prefix("h")).read_all().await };
+        let shown = done.lock().unwrap().shown.clone();
+        // In the slowest store, a linearizable read of keys that are being written can time out.
+        let read = |client: quorate::Client| async move {
+            client.txn().await?;
+            let all = client.range(KeyRange::prefix("h"));
+            all.consistency(quorate::Consistency::Serializable).read_all().await
+        };
         let Some((stored, _)) = self.fleet.request(host, read) else { return };
+        for report in shown.taken_back(&stored) {
+            self.fleet.book.violation(format!("taken back: {report}"));
+        }
         for lost in acknowledged.lost_in(&stored) {
             self.fleet.book.violation(format!("lost writes: {lost}"));
         }

@@ -5,25 +5,22 @@
 
 use super::anchored_work::AnchoredWork;
 use super::process::Process;
-use quorate::admin::LostWrites;
-use quorate::{Client, Error, Event, KeyRange, KeyValue, Op, OpResult, Revision};
+use quorate::{Client, Error, Event, KeyRange, KeyValue, Op, OpResult};
 use std::collections::BTreeMap;
 
-/// The changes that readers have seen, each with its first reader.
-#[derive(Default)]
-pub struct Shown(BTreeMap<Revision, String>);
+/// The keys that readers have seen, each with a report on its first reader.
+#[derive(Clone, Default)]
+pub struct Shown(BTreeMap<String, String>);
 
 impl Shown {
     pub fn count(&self) -> u64 {
         self.0.len() as u64
     }
 
-    /// The changes that one of the `losses` has taken back.
-    pub fn taken_back(&self, losses: &[LostWrites]) -> Vec<String> {
-        let is_lost =
-            |revision| losses.iter().any(|loss| loss.after < revision && revision < loss.before);
-        let lost = self.0.iter().filter(|(revision, _)| is_lost(**revision));
-        lost.map(|(revision, reader)| format!("{reader} at revision {revision}")).collect()
+    /// The shown keys that the `stored` ones lack. Nobody deletes such a key.
+    pub fn taken_back<'a>(&'a self, stored: &'a [KeyValue]) -> impl Iterator<Item = &'a String> {
+        let is_lost = |key: &String| !stored.iter().any(|entry| entry.key == *key);
+        self.0.iter().filter(move |(key, _)| is_lost(key)).map(|(_, reader)| reader)
     }
 }
 
@@ -79,7 +76,7 @@ impl AnchoredWork {
         let has_level = !done.has_old_replicas && !self.holds_level;
         if has_waited && has_level && !process.book.has_stopped(process.host) {
             let text = format!("{reader} on h{} has shown {key}", process.host);
-            done.shown.0.entry(entry.mod_revision).or_insert(text);
+            done.shown.0.entry(key.into_owned()).or_insert(text);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::{ChildProcess, Signal, free_port, until};
 use std::ffi::OsStr;
+use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,8 @@ const UNPRIVILEGED: u32 = 65534;
 pub struct Postgres {
     server: Option<ChildProcess>,
     dir: TempDir,
+    /// The IP addresses at which it listens, separated by commas.
+    addresses: String,
     port: u16,
     syncs: bool,
 }
@@ -32,6 +35,17 @@ impl Postgres {
     /// A server with the default durability, in a new directory below `parent`.
     pub async fn durable_in(parent: &Path) -> Self {
         Self::unstarted(parent, true).initialized().await
+    }
+
+    /// Restarts the server with a further IP address, and trusts the hosts of that subnet. This is for
+    /// a test in a network namespace of its own.
+    pub async fn listen_also_at(&mut self, address: &str) {
+        self.stop().await;
+        self.addresses += &format!(",{address}");
+        let rules = self.dir().join("data/pg_hba.conf");
+        let old = fs::read_to_string(&rules).unwrap();
+        fs::write(rules, old + "host all all samenet trust\n").unwrap();
+        self.start().await;
     }
 
     /// Starts a standby. From now on, each commit of this server waits for the standby's disk.
@@ -78,7 +92,7 @@ impl Postgres {
         if dir.path().metadata().unwrap().uid() == 0 {
             chown(&dir, Some(UNPRIVILEGED), None).unwrap();
         }
-        Self { server: None, dir, port: free_port(), syncs }
+        Self { server: None, dir, addresses: "127.0.0.1".to_owned(), port: free_port(), syncs }
     }
 
     async fn initialized(self) -> Self {
@@ -108,7 +122,7 @@ impl Postgres {
 
     pub async fn start(&mut self) {
         let mut command = self.command("postgres");
-        command.args(["-h", "127.0.0.1", "-k", "", "-p", &self.port.to_string()]);
+        command.args(["-h", &self.addresses, "-k", "", "-p", &self.port.to_string()]);
         command.args((!self.syncs).then_some("-F"));
         self.server = Some(ChildProcess::with_log(&mut command, &self.dir.path().join("log")));
         until("PostgreSQL answers", || self.psql("SELECT")).await;

@@ -9,7 +9,7 @@ RELEASED ?= 7a7f9811
 TIMED ?=
 
 .PHONY: verify lints test run-examples quick fix check generate sim mutants fuzz stress network \
-	replicas cluster etcd upgrade old-programs builds measure size release-check help
+	histories replicas cluster etcd upgrade old-programs builds measure size release-check help
 
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
@@ -230,6 +230,34 @@ network.faults.run = $(NETWORK) --ttl $(TTL) $(FAULTS)
 network.worst.build = $(DEBUG_PROGRAMS)
 network.worst.run = $(subst /release/,/debug/,$(NETWORK)) --ttl $(TTL) --rounds 2 --roles l,hl \
 	proxy:1@mesh c-proxy:7@mesh c-reset-in:7
+
+## Have an outside checker judge transactions under real faults: [short] long released
+histories:
+	$(call parts,short,long released)
+
+# $(call histories,PROGRAMS,PROCESS) is the command of a part. Its further arguments are
+# SCENARIO:FAULTS:TRANSACTIONS, and tests/histories/README.md explains them. SEED repeats the faults.
+histories = $1/quorate-histories --process $2 --out target/histories $(if $(SEED),--seed $(SEED))
+
+# Each kind of fault once, and two wrong clients that have to be caught, with the build of `make verify`.
+HISTORIES ?= fixed:11:3000 anchor:10:2000 stale-reads:1:300 unchecked-writes:1:300
+histories.short.build = $(DEBUG_PROGRAMS)
+histories.short.run = $(call histories,$(DEBUG),$(DEBUG)/quorate-histories-process) $(HISTORIES)
+
+# 200 faults, and at least 200,000 committed transactions.
+histories.long.build = cargo build $(OPTIMIZED) --bin quorate-histories --bin quorate-histories-process
+histories.long.run = $(call histories,$(RELEASE),$(RELEASE)/quorate-histories-process) \
+	fixed:110:120000 anchor:90:80000
+
+# In 0.2.0, a read can show a value that the loss of all replicas takes back. The checker has to
+# find that, or its silence in this version proves nothing.
+SHOWS_UNSAVED = 7a7f9811
+define histories.released.build
+$(histories.long.build)
+tests/released/build --histories $(SHOWS_UNSAVED)
+endef
+histories.released.run = $(call histories,$(RELEASE),target/released/histories-$(SHOWS_UNSAVED)) \
+	--expect-anomaly lost-replicas:3:1000
 
 ## Update, scale, kill and watch real replicas: [rollouts] throttled crowd alerts
 replicas:

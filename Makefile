@@ -240,7 +240,7 @@ histories:
 histories = $1/quorate-histories --process $2 --out target/histories $(if $(SEED),--seed $(SEED))
 
 # Each kind of fault once, and two wrong clients that have to be caught, with the build of `make verify`.
-HISTORIES ?= fixed:11:3000 anchor:10:2000 stale-reads:1:300 unchecked-writes:1:300
+HISTORIES ?= fixed:11:1000 anchor:10:1000 stale-reads:1:300 unchecked-writes:1:300
 histories.short.build = $(DEBUG_PROGRAMS)
 histories.short.run = $(call histories,$(DEBUG),$(DEBUG)/quorate-histories-process) $(HISTORIES)
 

@@ -22,6 +22,45 @@ async fn count_starts() {
     }
 }
 
+/// Runs the present test again in the working directory `dir`, and returns what it says.
+fn start_in(dir: &Path, home: &Path, variables: &[(&str, &str)]) -> String {
+    std::fs::create_dir_all(dir).unwrap();
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args([std::thread::current().name().unwrap(), "--exact", "--nocapture"]);
+    command.env_clear().env(IS_CHILD, "").env("QUORATE_SOLO", "true").env("HOME", home);
+    let output = command.envs(variables.iter().copied()).current_dir(dir).output().unwrap();
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn an_empty_or_misspelled_variable_makes_no_default_directory_but_an_existing_one_is_used() {
+    if std::env::var_os(IS_CHILD).is_some() {
+        return count_starts();
+    }
+    let root = tempfile::tempdir().unwrap();
+    let start = |variables: &[(&str, &str)]| start_in(root.path(), "/dev/null".as_ref(), variables);
+    let slips = [
+        ("QUORATE_DATA_DIR", ""),
+        ("QUORATE_DATADIR", "volume"),
+        ("QUORATE_DATA_PATH", "volume"),
+        ("QUORATE_DATA_DIRECTORY", "volume"),
+    ];
+    let replica = [("QUORATE_SOLO", "false"), ("QUORATE_PEERS", "127.0.0.1:1")];
+    for slip in slips {
+        for refusal in [start(&[slip]), start(&[slip, replica[0], replica[1]])] {
+            assert!(refusal.contains(slip.0) && refusal.contains("container loses"), "{refusal}");
+        }
+    }
+    assert!(!root.path().join("quorate-data").exists());
+
+    assert_eq!(start(&[slips[2], ("QUORATE_DATA_DIR", "volume")]), "start 1\n");
+    // Kubernetes sets these for a service named quorate-data.
+    let of_kubernetes = [("QUORATE_DATA_PORT", "tcp://a:1"), ("QUORATE_DATA_SERVICE_HOST", "a")];
+    assert_eq!(start(&of_kubernetes), "start 1\n");
+    assert_eq!(start(&[slips[0]]), "start 2\n");
+    assert_eq!(start(&[slips[1]]), "start 3\n");
+}
+
 #[test]
 fn a_second_working_directory_is_refused_unless_it_has_data_or_a_directory_is_chosen() {
     if std::env::var_os(IS_CHILD).is_some() {
@@ -29,13 +68,7 @@ fn a_second_working_directory_is_refused_unless_it_has_data_or_a_directory_is_ch
     }
     let root = tempfile::tempdir().unwrap();
     let start = |dir: &str, home: &Path, variables: &[(&str, &str)]| {
-        let dir = root.path().join(dir);
-        std::fs::create_dir_all(&dir).unwrap();
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args([std::thread::current().name().unwrap(), "--exact", "--nocapture"]);
-        command.env_clear().env(IS_CHILD, "").env("QUORATE_SOLO", "true").env("HOME", home);
-        let output = command.envs(variables.iter().copied()).current_dir(dir).output().unwrap();
-        String::from_utf8(output.stderr).unwrap()
+        start_in(&root.path().join(dir), home, variables)
     };
     let home = &root.path().join("home");
     // Without a home that it can write, the service keeps no note, like the release before.

@@ -17,7 +17,7 @@ macro_rules! fields {
         /// The names that a reader looks for: also those of removed options.
         pub(super) const KNOWN: &[&str] = &[$(stringify!($field),)* $(stringify!($removed)),*];
 
-        /// Sets an option. A blank value, or a name that is not in [`KNOWN`], changes nothing.
+        /// Sets an option. A blank value, or a name that is not in [`KNOWN`], changes no option.
         pub(super) fn set(options: &mut NodeOptions, field: &str, value: &OptionValue) -> Result<()> {
             let name = options.naming.of(field);
             let refuse = |why: String| bad_option(format!("{name} {why}"));
@@ -26,7 +26,9 @@ macro_rules! fields {
                 return Err(refuse(value.is_ambiguous(&why)));
             }
             match field {
-                _ if value.is_blank() => {}
+                // A file's `null` arrives as an empty list, and means "not set" on purpose.
+                _ if value.is_blank() && matches!(value, OptionValue::List(_)) => {}
+                _ if value.is_blank() => options.note_empty(field),
                 $(stringify!($field) => options.$field = values::$read(value).map_err(refuse)?.into(),)*
                 $(stringify!($removed) => removed::$removed(value).map_err(refuse)?,)*
                 _ => {}
@@ -37,7 +39,7 @@ macro_rules! fields {
         /// The value of an option, if it is set.
         pub(super) fn get(options: &NodeOptions, field: &str) -> Option<OptionValue> {
             // This pattern has no `..`, so adding a field without a row in the table causes a compile error.
-            let NodeOptions { $($field,)* naming: _, #[cfg(feature = "node")] code: _, policy: _ } = options;
+            let NodeOptions { $($field,)* naming: _, slips: _, #[cfg(feature = "node")] code: _, policy: _ } = options;
             match field {
                 $(stringify!($field) => values::$write($field.to_owned()),)*
                 _ => None,

@@ -139,7 +139,10 @@ impl<'de> Visitor<'de> for ValueVisitor {
     }
 
     fn visit_unit<E>(self) -> Result<OptionValue, E> {
-        Ok(OptionValue::Text(String::new()))
+        if self.is_in_list {
+            return Ok(OptionValue::Text(String::new()));
+        }
+        Ok(OptionValue::List(Vec::new()))
     }
 
     fn visit_none<E: de::Error>(self) -> Result<OptionValue, E> {

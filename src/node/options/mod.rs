@@ -37,6 +37,7 @@ mod leftovers;
 pub(super) mod mode;
 mod removed;
 mod security;
+mod slips;
 #[cfg(feature = "node")]
 mod start;
 mod values;
@@ -210,6 +211,7 @@ pub struct NodeOptions {
     pub stop_within: Option<Duration>,
     pub(super) policy: Option<Policy>,
     naming: Naming,
+    slips: slips::Slips,
     #[cfg(feature = "node")]
     pub(crate) code: in_code::CodeOptions,
 }

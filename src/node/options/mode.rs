@@ -79,7 +79,7 @@ impl StartMode {
             if options.data_dir.is_some() {
                 return Ok(Self::Solo(None));
             }
-            options.data_dir = Some(dir.clone());
+            options.default_data_dir(&dir)?;
             return Ok(Self::Solo(Some(DefaultDirectory { service: service.to_owned(), dir })));
         }
         #[cfg(feature = "node")]
@@ -87,7 +87,7 @@ impl StartMode {
             let peer = options.peers.first().map(|it| address::parse(it)).transpose();
             let port = peer.map_err(bad_option)?.map_or(7401, |(_, port)| port);
             options.listen.get_or_insert(format!("0.0.0.0:{port}"));
-            options.data_dir.get_or_insert(dir);
+            options.default_data_dir(&dir)?;
             options.group_name.get_or_insert(service.to_owned());
             options.expect.get_or_insert(3);
             return Ok(Self::Replica);

@@ -1,5 +1,6 @@
 //! Reads [`NodeOptions`] from environment variables, and notices names that look like misspelled
-//! options. One for security fails the start, and any other gets a warning.
+//! options. One for security fails the start. Any other gets a warning, and one for the data
+//! directory is also noted as a [slip](super::slips).
 //!
 //! An unknown name must not be an error, because other variables have the same prefix. For a service named `quorate`,
 //! Kubernetes sets `QUORATE_PORT`, `QUORATE_SERVICE_HOST` and more in every pod, and quorate's command-line tool reads
@@ -19,8 +20,14 @@ pub(super) const PREFIX: &str = "QUORATE_";
 const ADDED_WORDS: [&str; 10] =
     ["TLS", "FILE", "PATH", "ADDR", "ADDRESS", "URL", "URLS", "MS", "BYTES", "INTERVAL"];
 /// Names that other programs have for an option.
-const LONGER_NAMES: [(&str, &str); 2] =
-    [("require_authentication", "require_auth"), ("secret_key", "secret")];
+const OTHER_NAMES: [(&str, &str); 6] = [
+    ("data", "data_dir"), // also `DATA_PATH`
+    ("data_directory", "data_dir"),
+    ("dir", "data_dir"),
+    ("directory", "data_dir"),
+    ("require_authentication", "require_auth"),
+    ("secret_key", "secret"),
+];
 /// The options for security, besides those of TLS.
 const OF_SECURITY: [&str; 5] =
     ["anchor_key", "anchor_key_file", "plaintext", "policy_file", "require_auth"];
@@ -98,6 +105,9 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
         });
         // Without a prefix, the variable may be that of another program.
         let is_lost = !is_meant_set && !value.is_empty() && !options.naming.of("").is_empty();
+        if is_lost && field == "data_dir" {
+            options.slips.data_dir = Some(format!("the variable {name} is not an option"));
+        }
         if is_lost && (OF_TLS.contains(&field) || OF_SECURITY.contains(&field)) {
             unsafe_miss = Some(format!(
                 "the variable {name} is not an option, and would leave the group less protected \
@@ -141,8 +151,8 @@ fn near_miss(name: &str, naming: &Naming) -> Option<&'static str> {
         return None;
     }
     let typed = letters(name);
-    let is_meant = |(longer, _): &(&str, _)| letters(&naming.of(longer)) == typed;
-    if let Some((_, field)) = LONGER_NAMES.into_iter().find(is_meant) {
+    let is_meant = |(other, _): &(&str, _)| letters(&naming.of(other)) == typed;
+    if let Some((_, field)) = OTHER_NAMES.into_iter().find(is_meant) {
         return Some(field);
     }
     let near = fields::NAMES.iter().filter_map(|field| {

@@ -22,7 +22,8 @@ pub(crate) struct Unserved {
     pub(crate) cause: String,
 }
 
-/// An empty variable of the environment counts as not set, as it does for most programs. The endpoints are the exception.
+/// An empty variable of the environment counts as not set, as it does for most programs. The endpoints and the secret
+/// are the exceptions.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection", about = None, long_about = None)]
 pub(crate) struct Connection {
@@ -165,6 +166,9 @@ impl Connection {
             )),
             (Some(tls), false) => Ok(builder.tls(tls)),
             (None, true) => Ok(builder.plaintext()),
+            (None, false) if std::env::var_os("QUORATE_SECRET").is_some() => Err(Failure::usage(
+                "QUORATE_SECRET is empty: give the secret, or unset it to use loopback without one",
+            )),
             (None, false) => Ok(builder),
         }
     }

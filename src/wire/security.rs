@@ -32,7 +32,7 @@ pub(crate) enum Security {
     Both(Tls),
 }
 
-/// The part that an anchor uses.
+/// The part that members and anchors use.
 #[cfg(feature = "node")]
 impl Security {
     /// A key for each of the group's secrets, as of [`Self::check`] or a later reload.
@@ -42,6 +42,15 @@ impl Security {
             return tls.sealing_keys();
         }
         Vec::new()
+    }
+
+    /// Says why one of these secrets is easy to guess, if one is, and what to do about it.
+    pub(crate) fn secret_weakness(&self) -> Option<String> {
+        #[cfg(feature = "tls")]
+        if let Self::Tls(tls) = self {
+            return tls.weakness();
+        }
+        None
     }
 
     /// Reads a file with the secrets again, unless that was done a moment ago.

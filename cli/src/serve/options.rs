@@ -141,7 +141,8 @@ pub(super) fn read(flags: Flags, file: Option<&Path>) -> Result<(NodeOptions, So
     let mut sources = Sources(fields().map(|field| (variable(field), flag(field))).collect());
     let mut values = BTreeMap::new();
     let mut set = |variable: String, value: OsString, source: String| {
-        if !value.to_string_lossy().trim().is_empty() {
+        // An empty value overrides no other, but the library has to see it: it refuses an empty secret.
+        if !value.to_string_lossy().trim().is_empty() || !values.contains_key(&variable) {
             sources.0.entry(variable.clone()).and_modify(|it| *it = source);
             values.insert(variable, value);
         }
@@ -177,7 +178,7 @@ fn read_file(path: &Path) -> Result<Map<String, Value>, Failure> {
     let fields = parse::<NodeOptions>(&text).and_then(|_| parse::<Map<String, Value>>(&text));
     let fields = fields.map_err(|why| input::unreadable(path, "options", why))?;
     let named = |(field, value): (String, _)| (field.trim().replace('-', "_"), value);
-    Ok(fields.into_iter().map(named).collect())
+    Ok(fields.into_iter().filter(|(_, value)| !value.is_null()).map(named).collect())
 }
 
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {

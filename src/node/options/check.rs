@@ -134,6 +134,9 @@ impl NodeOptions {
         self.listen = self.listen.as_deref().map(address::parse_one).transpose()?;
         self.check()?;
         self.security().check()?;
+        if self.security().is_loopback_only() {
+            self.refuse_empty_secret()?;
+        }
         let Some(policy) = self.policy.clone() else { return Ok(()) };
         let change = PolicyChange::Apply(policy);
         let checked = check_keys(&change).and(check_command(&Command::Policy(Box::new(change))));

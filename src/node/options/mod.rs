@@ -35,6 +35,8 @@ mod in_code;
 #[cfg(feature = "node")]
 mod leftovers;
 pub(super) mod mode;
+#[cfg(feature = "node")]
+mod new_group;
 mod removed;
 mod security;
 mod slips;

@@ -136,7 +136,10 @@ fn with_security(builder: ClientBuilder, options: &NodeOptions) -> Result<Client
         }
         return Ok(builder.tls(tls));
     }
-    Ok(if options.plaintext { builder.plaintext() } else { builder })
+    if options.plaintext {
+        return Ok(builder.plaintext());
+    }
+    options.refuse_empty_secret().map(|()| builder)
 }
 
 impl ClientVariables<'_> {

@@ -11,6 +11,8 @@ use crate::error::Result;
 pub(super) struct Slips {
     /// Describes a value that is empty or has a misspelled name, and was meant to set `data_dir`.
     pub(super) data_dir: Option<String>,
+    /// Describes an empty value of `secret` or `secret_file`.
+    secret: Option<String>,
 }
 
 /// Always equal, so that two `NodeOptions` are equal if their options are.
@@ -25,9 +27,20 @@ impl NodeOptions {
     pub(super) fn note_empty(&mut self, field: &str) {
         let slip = match field {
             "data_dir" => &mut self.slips.data_dir,
+            "secret" | "secret_file" => &mut self.slips.secret,
             _ => return,
         };
         *slip = Some(format!("{} is empty", self.naming.of(field)));
+    }
+
+    /// Call this if the process has neither TLS nor `plaintext`. An empty secret, as from a failed
+    /// `$(cat file)`, must not switch the protection off.
+    pub(super) fn refuse_empty_secret(&self) -> Result<()> {
+        let Some(slip) = &self.slips.secret else { return Ok(()) };
+        Err(bad_option(format!(
+            "{slip}, which would leave the group without encryption: give the secret, or unset \
+             it to use loopback without one"
+        )))
     }
 
     /// Sets `data_dir` to `default` unless it is set. Fails if the operator has meant another

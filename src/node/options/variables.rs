@@ -35,8 +35,9 @@ const OF_SECURITY: [&str; 5] =
 impl NodeOptions {
     /// Reads the variables of this process that begin with `QUORATE_`, such as `QUORATE_DATA_DIR`.
     ///
-    /// An empty variable counts as unset. An unknown name is not an error, because Kubernetes and quorate's
-    /// command-line tool use variables with the same prefix. If an unknown name looks like a misspelled option, a
+    /// An empty variable counts as unset, but an empty secret fails a start that has neither certificates nor
+    /// `plaintext`. An unknown name is not an error, because Kubernetes and quorate's command-line tool use
+    /// variables with the same prefix. If an unknown name looks like a misspelled option, a
     /// warning is logged with `tracing`, so install the subscriber first. If that option concerns
     /// security and is not set, the name is an error.
     ///

@@ -86,6 +86,9 @@ pub(super) struct RustlsConfigs {
     /// Empty with certificates.
     #[cfg_attr(not(feature = "node"), expect(dead_code))]
     pub(super) sealing: Vec<SealingKey>,
+    /// Says why one of the secrets is weak, if one is.
+    #[cfg_attr(not(feature = "node"), expect(dead_code))]
+    pub(super) weakness: Option<String>,
 }
 
 impl TlsSettings {
@@ -102,7 +105,8 @@ impl TlsSettings {
             let client = harden_client(client);
             let server = Some(harden_server(server));
             let sealing = secret::sealing_keys(&files.trusted, &origin)?;
-            return Ok((RustlsConfigs { client, server, members: None, sealing }, notes));
+            let weakness = notes.first().cloned();
+            return Ok((RustlsConfigs { client, server, members: None, sealing, weakness }, notes));
         };
         let mut roots = RootCertStore::empty();
         for (index, authority) in certificates(path, &files.trusted)?.into_iter().enumerate() {
@@ -130,7 +134,13 @@ impl TlsSettings {
         else {
             let client = harden_client(client.with_no_client_auth());
             return Ok((
-                RustlsConfigs { client, server: None, members: Some(members), sealing: Vec::new() },
+                RustlsConfigs {
+                    client,
+                    server: None,
+                    members: Some(members),
+                    sealing: Vec::new(),
+                    weakness: None,
+                },
                 Vec::new(),
             ));
         };
@@ -150,7 +160,16 @@ impl TlsSettings {
             .with_cert_resolver(shown);
         let server = Some(harden_server(server));
         let client = harden_client(client);
-        Ok((RustlsConfigs { client, server, members: Some(members), sealing: Vec::new() }, notes))
+        Ok((
+            RustlsConfigs {
+                client,
+                server,
+                members: Some(members),
+                sealing: Vec::new(),
+                weakness: None,
+            },
+            notes,
+        ))
     }
 
     /// Fails if members or clients would refuse our own certificate for any reason other than its validity period.

@@ -177,7 +177,8 @@ impl Tls {
     ///
     /// A secret has at least 32 random characters, as from `quorate secret`. While a group
     /// [changes its secret](crate::_docs::tls#change-the-secret), list both, with a comma or a line
-    /// end between them. An invalid secret fails the start of the node or the client.
+    /// end between them. An invalid secret fails the start of the node or the client. One that is
+    /// easy to guess, or looks like a path, founds no new group.
     ///
     /// ```
     /// # let secret = String::new();
@@ -415,6 +416,11 @@ impl Tls {
     pub(super) fn sealing_keys(&self) -> Vec<super::sealing_key::SealingKey> {
         let state = self.state();
         state.loaded.as_ref().map(|loaded| loaded.configs.sealing.clone()).unwrap_or_default()
+    }
+
+    #[cfg(feature = "node")]
+    pub(super) fn weakness(&self) -> Option<String> {
+        self.state().loaded.as_ref()?.configs.weakness.clone()
     }
 
     #[cfg(feature = "node")]

@@ -93,7 +93,7 @@ async fn without_client_cert_auth_a_certificate_names_no_user() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     authority(dir, "ca")("server");
-    std::fs::write(dir.join("secret"), "7".repeat(32)).unwrap();
+    std::fs::write(dir.join("secret"), quorate_test_kit::SECRET).unwrap();
     for (flags, is_user) in [("--strict-identities", false), ("--client-cert-auth", true)] {
         let (_member, url) =
             start(dir, &format!("--trusted-ca-file=ca.pem --peer-secret-file=secret {flags}"))

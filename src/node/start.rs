@@ -219,7 +219,8 @@ impl NodeOptions {
             // founders that still lack the record would refuse it as one.
             let is_made = restored.is_none() && records.first_revision().is_some();
             let own_base = if is_made { None } else { base };
-            let founders = founders.on(own_base, restored.clone(), self.code.first_revision);
+            let mut founders = founders.on(own_base, restored.clone(), self.code.first_revision);
+            founders.refusal = self.check_new_group().err();
             let bootstrap = BootstrapState::new(founders, records);
             handler.begin_bootstrap(bootstrap.clone());
             let identity = match bootstrap.identity().filter(|_| deployment.is_some()) {

@@ -103,6 +103,8 @@ pub(crate) struct Founders {
     pub(crate) base: Option<Base>,
     restored: Option<Arc<RestoredBase>>,
     first_revision: FirstRevision,
+    /// Why this founder's options may found no group without data.
+    pub(crate) refusal: Option<Error>,
 }
 
 impl Founders {
@@ -138,7 +140,8 @@ impl Founders {
 
     fn with(name: &str, addresses: Vec<String>, own: String) -> Self {
         let first_revision = FirstRevision::OfState;
-        Self { name: name.to_owned(), addresses, own, base: None, restored: None, first_revision }
+        let name = name.to_owned();
+        Self { name, addresses, own, base: None, restored: None, first_revision, refusal: None }
     }
 
     /// The list for a group of one that was started with `solo`. Its only founder has an empty address.
@@ -520,6 +523,13 @@ impl BootstrapState {
                 }
                 Ok(BootstrapAnswer::Founded(_)) | Err(_) => {}
             }
+        }
+        // Only the answers tell a first founding from a founder that has lost its directory.
+        if let (Some(refusal), None, None) =
+            (&self.founders.refusal, &records.founding, self.founders.base)
+            && answers.iter().all(|(_, answer)| matches!(answer, Ok(BootstrapAnswer::Empty { .. })))
+        {
+            return Err(refusal.clone());
         }
         let received = answers.iter().find_map(|(_, answer)| match answer {
             Ok(BootstrapAnswer::Founded(founding)) => Some(founding),

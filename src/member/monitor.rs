@@ -239,6 +239,7 @@ impl Monitor {
                 context.present_refusal().is_some()
                     && context.leader.changed_at().elapsed() > PROTECTING_TIME,
             ),
+            (Alarm::WeakSecret, context.security.secret_weakness().is_some()),
             (Alarm::NoSpace, context.space.is_short_of_room()),
             (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
             (Alarm::DiskNearlyFull, context.space.is_disk_short()),

@@ -570,10 +570,18 @@ async fn run(driver: ReplicaDriver, shared: Arc<ReplicaShared>, roster: Arc<Rost
         drop(reporter);
         std::future::pending().await
     };
+    let may_be_refused = driver.check_new_group().is_err();
+    let renewals = async {
+        // A refused replica must leave no blank record, which would tie the anchor to a wrong name.
+        if may_be_refused {
+            let _ = shared.has_opened.subscribe().wait_for(|is_set| *is_set).await;
+        }
+        renewal::run(&roster, shared.member.subscribe()).await
+    };
     let replica = async {
         select_biased! {
             outcome = driver.run().boxed().fuse() => outcome,
-            never = renewal::run(&roster, shared.member.subscribe()).boxed().fuse() => never,
+            never = renewals.boxed().fuse() => never,
         }
     };
     let outcome = select_biased! {

@@ -54,10 +54,13 @@ impl ReplicaDriver {
     /// Tries to found a group. The replica goes on as before if another one comes first.
     pub(super) async fn try_founding(&mut self, why: FoundingReason, probe: &Probe) -> Result<()> {
         match why {
-            FoundingReason::NoGroup => match self.reserve(probe).await {
-                Some(reserved) => self.found_first(&reserved).await,
-                None => Ok(()),
-            },
+            FoundingReason::NoGroup => {
+                self.check_new_group()?;
+                match self.reserve(probe).await {
+                    Some(reserved) => self.found_first(&reserved).await,
+                    None => Ok(()),
+                }
+            }
             FoundingReason::Named(record) => {
                 let incarnation = self.roster.own().incarnation;
                 let is_named = record.id_by_incarnation(incarnation).is_some();
@@ -274,6 +277,9 @@ impl ReplicaDriver {
         let chosen = claim.first_state(&own, stopped.as_ref(), saved_state, self.restored)?;
         if chosen.state == FirstState::Empty {
             anchor.rules().check_empty_start()?;
+            if claim.old.record.group.is_none() {
+                self.check_new_group().map_err(|error| AnchorError::Refused(error.to_string()))?;
+            }
         }
         failpoint(Failpoint::ClaimPrepared);
         let claimant = Claimant {

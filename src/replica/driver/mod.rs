@@ -6,6 +6,7 @@
 //! | [`asking`] | sends the requests of a probe |
 //! | [`following`] | joins a group, or connects to it |
 //! | [`founding`] | founds a group, and claims the anchor's record for it |
+//! | [`new_group`] | checks the options before a first founding |
 //! | [`own_member`] | starts and stops the member, and moves its files |
 //! | [`disk_fault`] | goes on without a member after a fault of the disk |
 //! | [`other_voter`] | wakes the driver when the other one of two voters falls silent |
@@ -19,6 +20,7 @@ mod disk_fault;
 mod following;
 mod founding;
 mod leaving;
+mod new_group;
 mod other_voter;
 mod own_member;
 
@@ -130,6 +132,7 @@ impl ReplicaDriver {
     async fn serve(&mut self) -> Result<()> {
         let opened = self.open_at_start().boxed().await;
         self.outlast_disk_fault(opened).await?;
+        self.check_unused_anchor().boxed().await?;
         self.shared.has_opened.send_replace(true);
         let mut stops = self.shared.stops.subscribe();
         let mut interruptions = 0;

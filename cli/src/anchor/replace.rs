@@ -62,6 +62,9 @@ pub(crate) async fn change<T>(
     }
     let creates = |contents: &AnchorContents| may_create && copy::is_empty(contents);
     let contents = group.contents().await?;
+    if creates(&contents) {
+        group.check_first_secret()?;
+    }
     let copy = match creates(&contents) {
         true => BackupCopy::empty().await?,
         false => BackupCopy::of_bytes(complete_data(group, &contents)?).await?,

@@ -144,6 +144,15 @@ impl StoredGroup {
         Err(Reason::BadOption { detail: detail.to_owned() }.into())
     }
 
+    /// For quorate's own programs, and no part of the API: fails if the secret is too weak for the
+    /// first data of an anchor. Replicas would take that data for an existing group's.
+    #[doc(hidden)]
+    pub fn check_first_secret(&self) -> Result<()> {
+        let Some(weakness) = self.keys.security.secret_weakness() else { return Ok(()) };
+        let detail = format!("nothing was changed, because {weakness}");
+        Err(Reason::BadOption { detail }.into())
+    }
+
     /// Sets the [permit](crate::Autopilot::permit) of the replicas. It counts only if the record is
     /// missing or damaged.
     #[must_use]

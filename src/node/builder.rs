@@ -140,8 +140,19 @@ impl NodeBuilder {
     }
 
     /// Allows unencrypted connections on addresses that are not loopback. Cannot be combined with `tls`.
+    ///
+    /// It also admits all users of this machine. On Linux, a node with neither this option nor `tls` admits only its
+    /// own user and root.
     pub fn plaintext(mut self) -> Self {
         self.0.plaintext = true;
+        self
+    }
+
+    /// For quorate-etcd, and no part of the API: in place of `tls`, admits all users of this machine on loopback, as
+    /// etcd does.
+    #[doc(hidden)]
+    pub fn shared_loopback(mut self) -> Self {
+        self.0.code.encryption = crate::wire::Security::SharedLoopback;
         self
     }
 

@@ -8,7 +8,7 @@
 use super::limits::STEP_TIMEOUT;
 use super::preamble::{
     ConnectionKind, Endpoint, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, PreambleStatus,
-    no_common_level,
+    no_common_level, other_user,
 };
 use super::security::Security;
 use super::socket::Socket;
@@ -123,7 +123,8 @@ fn begin_at_random(candidates: &mut [SocketAddr]) {
 /// Asks which node answers at `address`, and closes the connection.
 ///
 /// # Errors
-/// If no connection can be made, if the reply is not that of a node, or if the node supports none of `levels`.
+/// If no connection can be made, if the reply is not that of a node, or if the node refuses this user or supports
+/// none of `levels`.
 ///
 /// # Cancel safety
 /// Dropping the future closes the socket.
@@ -141,6 +142,9 @@ pub(crate) fn identify<'a>(
         let PreambleReply { status, callee, .. } = PreambleReply::decode(&reply)?;
         if status == PreambleStatus::NoCommonLevel {
             return Err(no_common_level(address, levels, callee.levels.highest).into());
+        }
+        if status == PreambleStatus::OtherUser {
+            return Err(other_user(address).into());
         }
         Ok((status, callee))
     })

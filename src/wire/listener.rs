@@ -39,6 +39,7 @@ use super::security::Security;
 use super::shortage::{self, Spares};
 use super::shown::Shown;
 use super::socket::{self, Socket, Stream};
+use super::socket_owners::SocketOwners;
 use super::tcp::{self, BoundPort};
 use super::turns::Turns;
 use crate::api::Response;
@@ -72,6 +73,7 @@ const TURNS_PER_ACCEPT: usize = 128;
 pub(crate) struct Listener {
     port: BoundPort,
     security: Security,
+    owners: Option<SocketOwners>,
     local_address: SocketAddr,
 }
 
@@ -82,7 +84,18 @@ pub(crate) fn bind(address: &str, security: Security) -> BoxFuture<'_, Result<Li
         let local_address = port.local_address().map_err(|error| Reason::BadAddress {
             detail: format!("cannot listen on {address}: {error}"),
         })?;
-        Ok(Listener { port, security, local_address })
+        let owners = match security {
+            Security::Loopback => SocketOwners::of_listener(local_address),
+            _ => Ok(None),
+        };
+        let owners = owners.map_err(|cause| Reason::BadAddress {
+            detail: format!(
+                "cannot keep other users of this machine from {address}, because {cause}: set \
+                 QUORATE_SECRET, or admit all users with QUORATE_PLAINTEXT=true. A builder \
+                 has the setters `tls` and `plaintext`"
+            ),
+        })?;
+        Ok(Listener { port, security, owners, local_address })
     })
 }
 
@@ -110,6 +123,8 @@ pub(crate) fn serve_with(
     let context = ServerContext {
         handler,
         security: listener.security,
+        owners: listener.owners,
+        refusing_users: Mutex::new(LoggedCondition::new(Duration::ZERO)),
         handshakes: slots(limits.handshakes),
         scarce_handshakes: slots(limits.scarce_handshakes),
         spares: Spares::default(),
@@ -200,6 +215,10 @@ struct ServerContext {
     new_clients: Arc<NewClients>,
     handler: Arc<dyn Handler>,
     security: Security,
+    /// Set if the server admits only its own user and root.
+    owners: Option<SocketOwners>,
+    /// Rate-limits the log warning about other users.
+    refusing_users: Mutex<LoggedCondition>,
     handshakes: Arc<Semaphore>,
     scarce_handshakes: Arc<Semaphore>,
     spares: Spares,
@@ -373,6 +392,7 @@ fn handshake(
     context: &ServerContext,
 ) -> BoxFuture<'_, Result<Option<Admitted>, ConnectionError>> {
     Box::pin(async move {
+        let is_own_user = context.owners.as_ref().map(|owners| owners.admits(&stream));
         let (mut socket, shown) =
             context.security.accept(stream).await.map_err(ConnectionError::Io)?;
         let mut bytes = [0; PREAMBLE_BYTES];
@@ -380,6 +400,12 @@ fn handshake(
         let Ok(preamble) = Preamble::decode(&bytes) else {
             return Err(ConnectionError::Io(std::io::ErrorKind::InvalidData.into()));
         };
+        // The lookup runs only here, so that a probe of the port costs none.
+        if let Some(is_own_user) = is_own_user
+            && !is_own_user.await.map_err(ConnectionError::Io)?
+        {
+            return context.refuse_user(socket).await.map(|()| None).map_err(ConnectionError::Io);
+        }
         let Preamble { kind, caller, .. } = preamble;
         let slot = context.slot(kind, caller.node != 0, is_scarce);
         let welcome = context.handler.welcome(&preamble);
@@ -408,6 +434,19 @@ fn handshake(
 }
 
 impl ServerContext {
+    /// Answers another user of the machine, who gets no slot and learns no id.
+    async fn refuse_user(&self, mut socket: Socket) -> std::io::Result<()> {
+        if self.refusing_users.lock().ignore_poison().holds().is_some() {
+            tracing::warn!(
+                "a caller is refused, because it is not known to be this process's user or root: \
+                 to admit other users, set QUORATE_SECRET on both sides"
+            );
+        }
+        let reply = PreambleReply { status: PreambleStatus::OtherUser, callee: Endpoint::client() };
+        socket.write_all(&reply.encode()).await?;
+        socket.flush().await
+    }
+
     /// Whether the process is so short of file descriptors that the server must refuse `accepted` if it is a client.
     fn is_scarce(&self, accepted: &Stream) -> bool {
         let numbers = socket::descriptor(accepted).zip(self.handler.open_files_limit());

@@ -24,6 +24,7 @@
 //! | [`socket`], [`tcp`] | byte streams; connecting and listening |
 //! | `own_address` | the address that a node announces, and its version of IP |
 //! | [`security`], `tls` | plain text or TLS, and the certificates of members |
+//! | `socket_owners` | which user of this machine calls a member that has no TLS |
 //! | [`shown`], [`login`] | what a caller shows in the handshake, and the credentials that a client sends after it |
 //! | [`connection`] | frames over a byte stream, with timeouts |
 //! | [`dial`], [`listener`] | the two sides of a handshake; the listener owns all tasks of a server |
@@ -48,7 +49,7 @@
 //! - No task is detached: each task ends when the value that owns it is dropped.
 //!
 //! This module does not retry a request that may have been received, does not choose between servers, and does not know
-//! which member is the leader. Without certificates it does not authenticate callers: it trusts the ids that they send.
+//! which member is the leader. Without TLS it trusts the ids that an admitted caller sends.
 
 mod batcher;
 mod blocking;
@@ -79,6 +80,8 @@ mod security;
 mod shortage;
 mod shown;
 mod socket;
+#[cfg(any(test, feature = "node"))]
+mod socket_owners;
 mod tcp;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -113,6 +113,7 @@ pub(crate) enum PreambleStatus {
     Starting = 8,
     ShuttingDown = 9,
     NotAMember = 10,
+    OtherUser = 11,
 }
 
 /// The caller's second handshake message on a connection between members. It has the ids of caller and callee, and the
@@ -233,7 +234,7 @@ impl PreambleReply {
 }
 
 impl PreambleStatus {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Ok,
         Self::NoCommonLevel,
         Self::WrongGroup,
@@ -245,6 +246,7 @@ impl PreambleStatus {
         Self::Starting,
         Self::ShuttingDown,
         Self::NotAMember,
+        Self::OtherUser,
     ];
 
     fn from_number(number: u8) -> Result<Self, Error> {
@@ -293,6 +295,7 @@ impl PreambleStatus {
                 let detail = format!("{address}: the certificate is not that of a member");
                 Reason::Untrusted { detail }
             }
+            Self::OtherUser => other_user(address),
         };
         Err(reason.into())
     }
@@ -308,6 +311,16 @@ impl PreambleStatus {
             number.map_err(|_| Reason::Malformed { what: "answer to a hello".into() })?,
         )
     }
+}
+
+/// The error for a caller that the member at `address` refuses as another user of its machine.
+pub(super) fn other_user(address: &str) -> Reason {
+    let detail = format!(
+        "{address}: a member without a secret admits only its own user and root: connect as that \
+         user, or give both sides the same QUORATE_SECRET. With QUORATE_PLAINTEXT=true, the member \
+         admits all users"
+    );
+    Reason::Untrusted { detail }
 }
 
 /// The error for `caller` when the member at `address` has reached its limit of connections.
@@ -453,7 +466,7 @@ mod tests {
             let checked = status.check("a:1", CALLER, 2, CALLER);
             assert_eq!(checked.is_ok(), status == PreambleStatus::Ok);
         }
-        let error = PreambleStatus::from_number(11).unwrap_err();
+        let error = PreambleStatus::from_number(12).unwrap_err();
         assert!(matches!(error.reason(), Reason::Unrecognized { .. }));
     }
 

@@ -2,7 +2,8 @@
 //!
 //! | | plain text | certificates |
 //! |---|---|---|
-//! | [`Security::Loopback`] | only between addresses of this machine | none |
+//! | [`Security::Loopback`] | only between addresses of this machine. On Linux a member admits only its own user and root | none |
+//! | `Security::SharedLoopback` | only between addresses of this machine | none |
 //! | [`Security::Plaintext`] | to every address | none |
 //! | `Security::Tls` | never, unless it is optional | members always show one, and clients by default |
 //!
@@ -24,6 +25,9 @@ use futures::future::BoxFuture;
 pub(crate) enum Security {
     #[default]
     Loopback,
+    /// etcd's rule, for quorate-etcd: loopback is open to all users of the machine.
+    #[cfg_attr(not(feature = "node"), expect(dead_code))]
+    SharedLoopback,
     Plaintext,
     #[cfg(feature = "tls")]
     Tls(Tls),
@@ -65,20 +69,21 @@ impl Security {
 
     /// Whether the group is moving to TLS.
     pub(crate) fn is_optional(&self) -> bool {
-        !matches!(self, Self::Loopback | Self::Plaintext) && self.allows_plain()
+        !matches!(self, Self::Loopback | Self::SharedLoopback | Self::Plaintext)
+            && self.allows_plain()
     }
 }
 
 impl Security {
     /// Whether only loopback addresses are allowed: the application has neither set up TLS nor allowed plain text.
     pub(crate) fn is_loopback_only(&self) -> bool {
-        matches!(self, Self::Loopback)
+        matches!(self, Self::Loopback | Self::SharedLoopback)
     }
 
     /// Whether connections may be unencrypted.
     pub(crate) fn allows_plain(&self) -> bool {
         match self {
-            Self::Loopback | Self::Plaintext => true,
+            Self::Loopback | Self::SharedLoopback | Self::Plaintext => true,
             #[cfg(feature = "tls")]
             Self::Tls(tls) | Self::Both(tls) => tls.is_optional(),
         }
@@ -88,7 +93,7 @@ impl Security {
     /// before the first connection.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self {
-            Self::Loopback | Self::Plaintext => Ok(()),
+            Self::Loopback | Self::SharedLoopback | Self::Plaintext => Ok(()),
             #[cfg(feature = "tls")]
             Self::Tls(tls) => tls.check(),
             #[cfg(feature = "tls")]
@@ -127,7 +132,9 @@ impl Security {
         Box::pin(async move {
             let _ = address;
             match self {
-                Self::Loopback | Self::Plaintext => Ok(Socket::Plain(stream)),
+                Self::Loopback | Self::SharedLoopback | Self::Plaintext => {
+                    Ok(Socket::Plain(stream))
+                }
                 #[cfg(feature = "tls")]
                 Self::Tls(tls) | Self::Both(tls) => tls.connect(stream, address).await,
             }
@@ -138,7 +145,9 @@ impl Security {
     pub(super) fn accept(&self, stream: Stream) -> BoxFuture<'_, std::io::Result<(Socket, Shown)>> {
         Box::pin(async move {
             match self {
-                Self::Loopback | Self::Plaintext => Ok((Socket::Plain(stream), Shown::Plain)),
+                Self::Loopback | Self::SharedLoopback | Self::Plaintext => {
+                    Ok((Socket::Plain(stream), Shown::Plain))
+                }
                 #[cfg(feature = "tls")]
                 Self::Tls(tls) | Self::Both(tls) => tls.accept(stream).await,
             }

@@ -63,7 +63,6 @@ impl Stream {
         }
     }
 
-    #[cfg(feature = "tls")]
     pub(in crate::wire) fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Tcp(socket) => socket.peer_addr(),
@@ -71,7 +70,6 @@ impl Stream {
         }
     }
 
-    #[cfg(feature = "tls")]
     pub(in crate::wire) fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Tcp(socket) => socket.local_addr(),

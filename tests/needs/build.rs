@@ -13,7 +13,7 @@ use std::{env, fs};
 /// The name in `#[needs]`, the words in the reason of an ignored test, and the check.
 type Need = (&'static str, &'static str, fn() -> bool);
 
-const NEEDS: [Need; 13] = [
+const NEEDS: [Need; 14] = [
     ("bash", "bash", || is_on_path("bash")),
     ("chromium", "Chromium on PATH or in CHROMIUM", || programs::chromium().is_some()),
     ("curl", "curl", || is_on_path("curl")),
@@ -26,6 +26,7 @@ const NEEDS: [Need; 13] = [
     ("postgres", "PostgreSQL from Debian or in POSTGRES_BIN", || programs::postgres().is_some()),
     ("prometheus", "Prometheus", || is_on_path("prometheus")),
     ("promtool", "promtool", || is_on_path("promtool")),
+    ("root", "root on Linux, to act as other users", || succeeds("setpriv --reuid 4242 true")),
     // The `script` of macOS has other options, and refuses this one.
     ("script", "util-linux's script", || succeeds("script --version")),
 ];

@@ -19,6 +19,7 @@ mod keys;
 mod kit;
 mod members;
 mod names;
+mod other_users;
 mod queues;
 mod removed_flags;
 mod replicas;

@@ -136,6 +136,8 @@ impl NodeSettings {
                 "plain text on {listen} would let every host that reaches it act as a member: use https:// with \
                  --peer-cert-file, or allow it with --plaintext"
             )));
+        } else {
+            builder = builder.shared_loopback();
         }
         let members: Vec<_> = urls
             .iter()
@@ -265,6 +267,11 @@ mod tests {
             format!("{:?}", expected.keep_history(Duration::from_secs(1800)))
         );
         assert_eq!((found.joins, found.members), (true, vec!["a:1".to_owned()]));
+    }
+
+    #[test]
+    fn plain_text_on_loopback_is_open_to_all_users_as_in_etcd() {
+        assert!(format!("{:?}", settings("--name=a").unwrap().builder).contains("SharedLoopback"));
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl NodeOptions {
         }
         let [secret, key, plaintext] =
             ["secret", "anchor_key", "plaintext"].map(|field| self.naming.of(field));
-        let remedy = match matches!(keys.security, Security::Loopback) {
+        let remedy = match keys.security.is_loopback_only() {
             true => format!(
                 "set {secret} to the output of `quorate secret`, or set {plaintext} to true to \
                  store them unencrypted"

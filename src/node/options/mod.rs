@@ -132,7 +132,7 @@ pub struct NodeOptions {
     /// The addresses at which this process serves the application's clients:
     /// [`NodeBuilder::client_addresses`](crate::NodeBuilder::client_addresses).
     pub client_addresses: Vec<String>,
-    /// Allows unencrypted connections on addresses that are not loopback:
+    /// Allows unencrypted connections beyond loopback, and from all users of the machine:
     /// [`NodeBuilder::plaintext`](crate::NodeBuilder::plaintext).
     pub plaintext: bool,
     /// The PEM file of the certificate authority. TLS needs `cacert`, `cert`, `key`, and the feature `tls`.

@@ -3,7 +3,7 @@
 use crate::failure::{Exit, Failure};
 use crate::login::Login;
 use crate::paths::{file, given};
-use crate::{input, typed};
+use crate::{input, names, typed};
 use quorate::admin::StoredGroup;
 use quorate::text::pem;
 use quorate::{Client, ClientBuilder, NodeOptions, Tls, limits};
@@ -211,7 +211,7 @@ impl Connection {
             return Ok(client.clone());
         }
         let endpoints = self.endpoints()?;
-        Ok(self.builder()?.endpoints(endpoints).connect().await?)
+        Ok(connect_checked(self.builder()?.endpoints(endpoints)).await?)
     }
 
     /// The secret itself has no flag, because all users of a host can read the arguments of a
@@ -252,6 +252,13 @@ impl Connection {
         let names: Vec<_> = self.member_names.iter().flat_map(|it| typed::list(it)).collect();
         Ok(Some(if names.is_empty() { tls } else { tls.member_names(names) }))
     }
+}
+
+/// Connects, and refuses a group of another name than the command was given.
+pub(crate) async fn connect_checked(builder: ClientBuilder) -> quorate::Result<Client> {
+    let client = builder.connect().await?;
+    names::check_group(&client).await?;
+    Ok(client)
 }
 
 fn secret_text() -> Option<String> {

@@ -41,7 +41,8 @@ impl App {
     /// Returns a builder for a service that is configured by the [`QUORATE_`
     /// variables](crate::_docs::options). They say whether this process runs alone, as a replica,
     /// as a fixed member or as a remote client. `service` is the default name of the data
-    /// directory, and of a group of replicas.
+    /// directory, and of a group of replicas. A `QUORATE_GROUP_NAME` that differs from it founds a
+    /// new group only if `QUORATE_NEW_GROUP` has the same value.
     ///
     /// # Errors
     ///

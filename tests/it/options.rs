@@ -57,7 +57,7 @@ fn every_option() -> [Value; 6] {
             "durable_folder": true, "accept_data_loss": true, "leave_within": "5s",
         }),
         json!({ "anchor_key_file": "key", "policy_file": "policy.json", "time_to_live": "9s", "stop_within": "1m" }),
-        json!({ "secret_file": "secret", "require_auth": true }),
+        json!({ "secret_file": "secret", "require_auth": true, "new_group": "staging" }),
     ]
 }
 

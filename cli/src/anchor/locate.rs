@@ -150,9 +150,8 @@ async fn is_beside_replica(connection: &Connection) -> bool {
 /// The member at the default endpoint, if it is of the named group, and may have this anchor.
 async fn local_replica(connection: &Connection) -> Option<Answer> {
     let answer = survey::ask(connection.builder().ok()?, ENDPOINT_DEFAULT).await.ok()?;
-    let wanted = std::env::var(VARIABLES[1]).ok().filter(|it| !it.trim().is_empty());
-    if let Some((wanted, name)) = wanted.zip(names::of_group(&answer.client).await)
-        && wanted.trim() != name
+    if let Some((wanted, name)) = names::wanted_group().zip(names::of_group(&answer.client).await)
+        && wanted != name
     {
         return None;
     }

@@ -4,7 +4,7 @@
 
 use super::args::{Args, Contest, not_started};
 use crate::anchor::locate::{Need, locate};
-use crate::connection::Connection;
+use crate::connection::{Connection, connect_checked};
 use crate::failure::{Exit, Failure};
 use crate::holders;
 use crate::output::{Output, rounded};
@@ -206,7 +206,7 @@ impl<'a> Contender<'a> {
     ) -> quorate::Result<Result<Held, Failure>> {
         let client = match client {
             Some(client) => client,
-            None => client.insert(builder.clone().connect().await?),
+            None => client.insert(connect_checked(builder.clone()).await?),
         };
         let namespace = self.args.namespace.as_deref().unwrap_or_default();
         let session = client.namespace(namespace.as_encoded_bytes()).session(self.args.ttl).await?;

@@ -232,7 +232,7 @@ mod tests {
     fn each_option_of_the_library_has_a_flag() {
         let error = serde_json::from_str::<NodeOptions>(r#"{"?":1}"#).unwrap_err().to_string();
         let expected: BTreeSet<_> = error.split('`').skip(3).step_by(2).collect();
-        let of_app = ["time_to_live", "stop_within"];
+        let of_app = ["time_to_live", "stop_within", "new_group"];
         // Arguments are not secret, and the address of an anchor can have a password.
         let mut flags: BTreeSet<_> = fields()
             .chain(["anchor", "anchor_key", "anchor_key_file", "permit", "secret"])

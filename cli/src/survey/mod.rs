@@ -8,6 +8,7 @@ pub(crate) use asker::{Answer, Asker, ask};
 
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
+use crate::names;
 use crate::typed::canonical_address;
 use futures::future::select_ok;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -162,7 +163,18 @@ impl Survey {
         });
         // An address from the anchor is no mistake of the operator if its member has left since.
         let given = if connection.recorded().is_some() { 0 } else { endpoints.len() };
-        Self::of(&asked, given)
+        let survey = Self::of(&asked, given)?;
+        // A member may have ended since its answer, so the first one that tells the name decides.
+        let checks = survey.clients.iter().map(|client| {
+            Box::pin(async move {
+                match names::check_group(client).await {
+                    Err(error) if !is_bad_input(&error) => Err(error),
+                    verdict => Ok(verdict),
+                }
+            })
+        });
+        select_ok(checks).await?.0?;
+        Ok(survey)
     }
 
     /// `asked` begins with the endpoints, in the order in which they were given. The first answer selects the group.

@@ -22,7 +22,7 @@ pub(crate) mod text;
 mod view;
 mod work;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, connect_checked};
 use crate::failure::{Failure, is_denial};
 use crate::output::Output;
 use quorate::{ClientBuilder, ErrorKind};
@@ -77,7 +77,7 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
 /// Connects once, and fails if an endpoint, a certificate or the credentials are wrong, or if the user lacks `Monitor`.
 /// Waiting for the group would not help then.
 async fn check(builder: ClientBuilder) -> Result<(), Failure> {
-    let error = match builder.connect().await {
+    let error = match connect_checked(builder).await {
         Ok(client) => {
             let denial = client.recent_events().await.err().filter(is_denial);
             return denial.map_or(Ok(()), |it| Err(Failure::from(it).context(view::DENIED)));

@@ -208,3 +208,42 @@ fn a_syntax_error_names_its_line() {
         }
     }
 }
+
+#[test]
+fn a_command_refuses_a_group_of_another_name_and_accepts_one_without_a_name() {
+    let (dir, address) = (tempdir().unwrap(), free_address());
+    let ask_as = |name: &str, line: &str| {
+        let mut command = quorate(&["--timeout", "30s", "--endpoints", &address]);
+        run(command.args(line.split(' ')).env("QUORATE_GROUP_NAME", name).current_dir(&dir))
+    };
+    let start = |flags: &str| {
+        let member =
+            Running::start(&mut serve(&dir, &format!("--solo --listen {address} {flags}")));
+        member.stderr_line("serves requests");
+        member
+    };
+    let member = start("--data-dir named --group-name shop");
+    let refusal = r#"the group "shop", and QUORATE_GROUP_NAME is "billing""#;
+    for line in ["put a 1", "get a", "status", "health", "backup file", "ui --listen 0"] {
+        ask_as("billing", line).exits(2, refusal);
+    }
+    ask_as("billing", "lock report -- true").exits(125, refusal);
+    ask_as("shop", "get a").exits(3, "");
+    ask_as("shop", "status").ok();
+    ask_as("", "put a 1").ok();
+    stop(member);
+    let _member = start("--data-dir unnamed");
+    ask_as("billing", "put a 1").ok();
+}
+
+#[test]
+fn an_empty_secret_is_refused_unless_plaintext_is_set() {
+    let (dir, address) = (tempdir().unwrap(), free_address());
+    let mut command = serve(&dir, &format!("--solo --data-dir data --listen {address}"));
+    run(command.env("QUORATE_SECRET", "")).exits(2, "QUORATE_SECRET is empty");
+    let member = Running::start(command.arg("--plaintext"));
+    member.stderr_line("serves requests");
+    let mut status = quorate(&["status", "--timeout", "30s", "--endpoints", &address]);
+    run(status.env("QUORATE_SECRET", "")).exits(2, "QUORATE_SECRET is empty");
+    run(status.arg("--plaintext")).ok();
+}

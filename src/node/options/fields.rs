@@ -97,6 +97,7 @@ fields! {
     hold_format_level: switch, write_flag;
     time_to_live: duration, write_duration;
     stop_within: duration, write_duration;
+    new_group: text, write_text;
     [detect_exits, refound_after, revisions_from_clock, strict_identities]
 }
 

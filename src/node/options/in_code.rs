@@ -23,6 +23,8 @@ pub(crate) struct CodeOptions {
     pub(crate) list_peers: Option<Arc<ListFunction>>,
     /// The TLS settings, from `NodeBuilder::tls` or from the options that name a secret or files.
     pub(crate) encryption: Security,
+    /// The name that the program has given to its `App`.
+    pub(crate) service: Option<String>,
     pub(crate) first_revision: FirstRevision,
     /// The option `snapshot_every` overrides a part of this.
     pub(crate) retention: Retention,

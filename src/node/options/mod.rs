@@ -211,6 +211,9 @@ pub struct NodeOptions {
     pub time_to_live: Option<Duration>,
     /// Only for an `App`, where it overrides [`stop_within`](crate::AppBuilder::stop_within).
     pub stop_within: Option<Duration>,
+    /// Only for an `App`: lets it found a group of this name, although the variable for
+    /// `group_name` differs from the name of the service.
+    pub new_group: Option<String>,
     pub(super) policy: Option<Policy>,
     naming: Naming,
     slips: slips::Slips,

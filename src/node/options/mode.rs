@@ -66,6 +66,10 @@ impl StartMode {
             )));
         }
         options.check()?;
+        #[cfg(feature = "node")]
+        {
+            options.code.service = Some(service.to_owned());
+        }
         let dir = Path::new("quorate-data").join(service);
         let variables = ClientVariables(variables);
         let endpoints = variables.get("ENDPOINTS", values::addresses).transpose();

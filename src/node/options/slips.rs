@@ -13,6 +13,8 @@ pub(super) struct Slips {
     pub(super) data_dir: Option<String>,
     /// Describes an empty value of `secret` or `secret_file`.
     secret: Option<String>,
+    /// The group's name, if a variable has given it. A shell may have that for another service.
+    pub(super) group_name: Option<String>,
 }
 
 /// Always equal, so that two `NodeOptions` are equal if their options are.

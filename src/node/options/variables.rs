@@ -132,6 +132,7 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
         let value = OptionValue::Text(value.into_string().map_err(not_text)?);
         fields::set(&mut options, field, &value)?;
     }
+    options.slips.group_name.clone_from(&options.group_name);
     options.check()?;
     Ok(options)
 }

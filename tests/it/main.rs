@@ -13,6 +13,7 @@ mod default_directory;
 mod directory_backup;
 mod disk;
 mod failed_start;
+mod first_founding;
 mod group;
 mod ip_versions;
 mod kit;

@@ -27,6 +27,7 @@
 #[path = "../tooling/fuzz/anchor.rs"]
 pub(crate) mod fuzz;
 mod joiners;
+pub(crate) mod kept_copy;
 pub(crate) mod keys;
 pub(crate) mod link;
 pub(crate) mod objects;

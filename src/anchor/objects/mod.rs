@@ -334,6 +334,10 @@ impl SavedState {
         check_name("saved state", &saved_state.name, name)?;
         Ok((saved_state, form))
     }
+
+    pub(super) fn decode_any(bytes: &[u8]) -> Result<(Self, StoredForm), AnchorError> {
+        unframe(SAVED_STATE_MAGIC, bytes)
+    }
 }
 
 impl AnchorChange {

@@ -2,13 +2,16 @@
 //! replica. This file only reads the anchor, and [`takeover`] writes it.
 
 mod from_options;
+mod kept_copy;
 mod takeover;
 
 pub use takeover::{AnchorDraft, Takeover};
 
 use crate::anchor::keys::KeyOptions;
 use crate::anchor::link::AnchorLink;
-use crate::anchor::objects::{AnchorError, AnchorRecord, PERIODS, PERMIT_DEFAULT, RecordPhase};
+use crate::anchor::objects::{
+    AnchorError, AnchorRecord, DataPosition, PERIODS, PERMIT_DEFAULT, RecordPhase,
+};
 use crate::anchor::rules::{CLOCK_PART, choose_source};
 use crate::anchor::{Anchor, AnchorSlot};
 use crate::api::locate::LastEntry;
@@ -83,6 +86,8 @@ pub struct AnchorContents {
     pub bytes: Option<Bytes>,
     /// Why a new replica refuses to found a group from these objects, with the next step.
     pub fault: Option<String>,
+    /// The position of the saved state, unless that is missing or damaged.
+    position: Option<DataPosition>,
 }
 
 impl StoredGroup {
@@ -268,6 +273,7 @@ impl StoredGroup {
             backup: backup.as_ref().map(|it| verified(&it.data)).transpose()?,
             bytes: backup.map(|it| it.data).or(damaged),
             fault: fault.map(|it| link.explain(it).to_string()),
+            position,
         })
     }
 

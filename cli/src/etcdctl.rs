@@ -93,7 +93,7 @@ impl Spelling {
             Self::Snapshot(Snapshot::Save(args)) => {
                 until_interrupted(backup::save(args, connection, out)).await
             }
-            Self::Snapshot(Snapshot::Status(args)) => backup::inspect(args, out).await,
+            Self::Snapshot(Snapshot::Status(args)) => backup::inspect(args, connection, out).await,
             Self::Snapshot(Snapshot::Restore(_)) => Err(Failure::usage(
                 "a restore takes no list of members: run `quorate restore FILE DIR` for each founder",
             )),

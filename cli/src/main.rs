@@ -289,7 +289,7 @@ impl Command {
             Self::Auth(action) => auth::run(action, connection, out).await,
             Self::Backup(args) => until_interrupted(backup::save(args, connection, out)).await,
             Self::Anchor(action) => until_interrupted(anchor::run(action, connection, out)).await,
-            Self::Inspect(args) => backup::inspect(args, out).await,
+            Self::Inspect(args) => backup::inspect(args, connection, out).await,
             Self::Restore(args) => backup::restore(args, connection, out).await,
             Self::Recover(args) => until_interrupted(backup::recover(args, out)).await,
             Self::Refound(args) => replicas::refound(args, connection, out).await,

@@ -11,7 +11,7 @@ use std::fs::Permissions;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir, TempPath};
 
 pub(crate) struct BackupCopy {
     pub(crate) node: Node,
@@ -20,10 +20,7 @@ pub(crate) struct BackupCopy {
 
 impl BackupCopy {
     pub(crate) async fn of_bytes(data: &[u8]) -> Result<Self, Failure> {
-        let dir = private_directory()?;
-        let mut file = tempfile::NamedTempFile::new_in(&dir)?;
-        file.write_all(data)?;
-        Self::of_file(file.path()).await
+        Self::of_file(&private_file(data)?).await
     }
 
     pub(super) async fn of_file(file: &Path) -> Result<Self, Failure> {
@@ -106,7 +103,18 @@ pub(super) fn no_saved_state(group: &StoredGroup) -> Failure {
 /// The data has all values and the hashes of passwords.
 pub(crate) fn private_directory() -> Result<TempDir, Failure> {
     let made = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
-    made.map_err(|it| Failure::from(it).hint("set TMPDIR to a directory for a copy of the data"))
+    made.map_err(no_room_for_copy)
+}
+
+/// A file with `data` that only this user can read. Dropping the path deletes it.
+pub(crate) fn private_file(data: &[u8]) -> Result<TempPath, Failure> {
+    let mut file = NamedTempFile::new().map_err(no_room_for_copy)?;
+    file.write_all(data).map_err(no_room_for_copy)?;
+    Ok(file.into_temp_path())
+}
+
+fn no_room_for_copy(error: std::io::Error) -> Failure {
+    Failure::from(error).hint("set TMPDIR to a directory for a copy of the data")
 }
 
 /// A client of `node` with the permissions that the operator has in the running group.

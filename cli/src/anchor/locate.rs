@@ -45,10 +45,14 @@ async fn stored_group(connection: &Connection) -> Result<Option<StoredGroup>, Fa
     if std::env::var_os(VARIABLES[0]).is_none() {
         return Ok(None);
     }
-    let variables = VARIABLES.into_iter().filter_map(|it| Some((it, std::env::var_os(it)?)));
-    let options =
-        NodeOptions::from_vars("QUORATE", variables)?.anchors(quorate_anchors::open_for_tool);
-    Ok(connection.secure(options).stored_group(connection.timeout()).await?)
+    Ok(anchor_options(connection)?.stored_group(connection.timeout()).await?)
+}
+
+/// The anchor of the environment, and the keys that open its data.
+pub(crate) fn anchor_options(connection: &Connection) -> Result<NodeOptions, Failure> {
+    let variables = VARIABLES.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
+    let options = NodeOptions::from_vars("QUORATE", variables)?;
+    Ok(connection.secure(options.anchors(quorate_anchors::open_for_tool)))
 }
 
 pub(crate) async fn required_group(connection: &Connection) -> Result<StoredGroup, Failure> {

@@ -6,13 +6,14 @@
 //!
 //! A takeover stops the service for a permit. So each refusal that can come before it does.
 
-use super::copy::{self, BackupCopy, client_of, data_of, private_directory};
+use super::copy::{self, BackupCopy, client_of, data_of, private_directory, private_file};
 use super::locate::{Need, is_refused_secret, search};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::{Output, counted};
 use crate::progress;
 use quorate::admin::{AnchorContents, Backup, StoredGroup, Takeover};
+use quorate::anchor::SEALED_PREFIXES;
 use quorate::auth::Permission;
 use quorate::{Client, Node, Reason};
 use serde_json::json;
@@ -72,11 +73,12 @@ pub(crate) async fn change<T>(
     write(client_of(&copy.node, connection).await?).await?;
     check_size(group, &copy.node).await?;
     let dir = private_directory()?;
-    let (takeover, old) = take_over(group, flags, out).await?;
+    let (takeover, _) = take_over(group, flags, out).await?;
     if !creates(takeover.contents()) {
         complete_data(group, takeover.contents())?;
     }
-    let draft = takeover.draft(old.as_deref(), dir.path()).await.map_err(refused)?;
+    let data = data_of(takeover.contents()).map(private_file).transpose()?;
+    let draft = takeover.draft(data.as_deref(), dir.path()).await.map_err(refused)?;
     let written = write(client_of(draft.node(), connection).await?).await?;
     draft.commit().await.map_err(refused)?;
     Ok(written)
@@ -153,8 +155,9 @@ pub(super) async fn accept_loss(
     let dir = private_directory()?;
     let (takeover, old) = take_over(group, flags, out).await?;
     let keys = takeover.contents().backup.as_ref().map(|it| it.keys);
+    let data = data_of(takeover.contents()).map(private_file).transpose()?;
     let spinner = progress::spinner("waiting until the old sessions have ended");
-    let draft = takeover.draft(keys.and(old.as_deref()), dir.path()).await.map_err(refused)?;
+    let draft = takeover.draft(data.as_deref(), dir.path()).await.map_err(refused)?;
     drop(spinner);
     draft.commit().await.map_err(refused)?;
     report(keys.unwrap_or(0), old, out)
@@ -265,13 +268,14 @@ async fn take_over(
             _ => refused(error),
         })?;
     drop(spinner);
-    let Some(bytes) = &takeover.contents().bytes else { return Ok((takeover, None)) };
-    file.write_all(bytes).and_then(|()| file.as_file().sync_all()).map_err(cannot_keep)?;
+    let Some(bytes) = group.copy_to_keep(takeover.contents())? else { return Ok((takeover, None)) };
+    file.write_all(&bytes).and_then(|()| file.as_file().sync_all()).map_err(cannot_keep)?;
     std::fs::File::open(&flags.keep_in).and_then(|it| it.sync_all()).map_err(cannot_keep)?;
     let (_, path) = file.keep().map_err(|it| cannot_keep(it.error))?;
+    let form = if bytes.starts_with(SEALED_PREFIXES[0]) { "encrypted" } else { "not encrypted" };
     out.note(match takeover.contents().backup {
-        Some(_) => format!("the anchor's old saved state is in {} (not encrypted)", path.display()),
-        None => format!("the old object, which no command can read, is in {}", path.display()),
+        Some(_) => format!("the anchor's old saved state is in {} ({form})", path.display()),
+        None => format!("the old object, which this command cannot read, is in {}", path.display()),
     });
     Ok((takeover, Some(path)))
 }

@@ -3,6 +3,7 @@
 //! A backup gets its name last: it is written to a temporary file, synced and verified first. So a file with the
 //! requested name is always a whole backup.
 
+mod encrypted;
 mod pipe;
 
 use crate::anchor::copy::{self, BackupCopy};
@@ -197,11 +198,16 @@ fn doubt_about(contents: &AnchorContents) -> Option<String> {
     })
 }
 
-pub(crate) async fn inspect(args: Inspect, out: Output) -> Result<(), Failure> {
-    let received = pipe::receive(&args.file)?;
+pub(crate) async fn inspect(
+    args: Inspect,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    let received = pipe::receive(&args.file, connection)?;
     let spinner = progress::spinner("verifying");
     let name = args.file.display();
-    let info = Backup::inspect(received.as_deref().unwrap_or(&args.file)).await;
+    let file = received.as_deref().unwrap_or(&args.file);
+    let info = until_interrupted(async { Ok(Backup::inspect(file).await) }).await?;
     let info =
         info.map_err(|error| Failure::from(error).context(format!("cannot verify {name}")))?;
     drop(spinner);
@@ -214,7 +220,7 @@ pub(crate) async fn restore(
     connection: &Connection,
     out: Output,
 ) -> Result<(), Failure> {
-    let received = pipe::receive(&args.file)?;
+    let received = pipe::receive(&args.file, connection)?;
     let file = received.as_deref().unwrap_or(&args.file);
     let Some(dir) = args.dir.as_ref().filter(|_| !args.into_anchor) else {
         let group = args.replacing.applied_to(required_group(connection).await?);
@@ -229,7 +235,7 @@ pub(crate) async fn restore(
         ))
         .await;
     };
-    let restored = restore_into(file, dir, args.without_auth).await?;
+    let restored = until_interrupted(restore_into(file, dir, args.without_auth)).await?;
     let flag = if args.without_auth { ", also with --without-auth" } else { "" };
     let new = dir.display();
     let mut steps = vec![

@@ -1,5 +1,7 @@
 //! Passes a backup through the standard streams. A temporary file lets it be verified first.
 
+use super::encrypted;
+use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::input;
 use crate::output::Output;
@@ -32,8 +34,14 @@ pub(super) fn send(file: &Path, out: Output) -> Result<(), Failure> {
     }
 }
 
+/// Returns a temporary file with the backup, if `name` is the standard input or is encrypted.
+pub(super) fn receive(name: &Path, connection: &Connection) -> Result<Option<TempPath>, Failure> {
+    let copy = copy_input(name)?;
+    Ok(encrypted::decrypt(copy.as_deref().unwrap_or(name), connection)?.or(copy))
+}
+
 /// Copies the standard input into a file, if `name` stands for it.
-pub(super) fn receive(name: &Path) -> Result<Option<TempPath>, Failure> {
+fn copy_input(name: &Path) -> Result<Option<TempPath>, Failure> {
     if !input::is_standard_input(name) {
         return Ok(None);
     }
@@ -42,13 +50,13 @@ pub(super) fn receive(name: &Path) -> Result<Option<TempPath>, Failure> {
         io::stdin().take(MAGIC.len() as u64).read_to_end(&mut head)?;
     }
     // Any other input may have no end.
-    if head != MAGIC {
+    if head != MAGIC && head != encrypted::PREFIX[..MAGIC.len()] {
         return Err(Failure::usage("the standard input is no backup")
             .hint("check the command that writes it, and unpack a compressed one"));
     }
     let copy = || -> io::Result<TempPath> {
         let mut file = NamedTempFile::with_prefix(".quorate-backup-")?;
-        io::copy(&mut MAGIC.chain(io::stdin()), &mut file)?;
+        io::copy(&mut head.as_slice().chain(io::stdin()), &mut file)?;
         Ok(file.into_temp_path())
     };
     copy().map(Some).map_err(|error| {

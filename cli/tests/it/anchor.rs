@@ -492,3 +492,52 @@ async fn after_a_dropped_table_a_replica_with_its_directory_waits_for_the_operat
     let _replica = service.start();
     service.run("get mode").exits(3, "no key");
 }
+
+#[needs(postgres)]
+#[tokio::test]
+async fn the_old_saved_state_is_kept_encrypted_and_is_inspected_and_restored_with_the_key() {
+    let service = Service::new().await;
+    let scratch = TempDir::new().unwrap();
+    let kept_by = |words: &str| {
+        let said =
+            run(service.command(words).env("TMPDIR", scratch.path())).exits(0, "(encrypted)");
+        let name = said.stderr.split_whitespace().find(|word| word.ends_with(".backup")).unwrap();
+        let bytes = std::fs::read(service.dir.path().join(name)).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("4242424242"), "{words}");
+        assert_eq!(scratch.path().read_dir().unwrap().count(), 0, "{words}");
+        (name.to_owned(), bytes)
+    };
+    service.run("anchor end-wait").ok();
+    service.run("config set mode 4242424242 --create").ok();
+    let (kept, bytes) = kept_by("config set mode 2");
+
+    let without_store = |words: &str| {
+        let mut command = service.command(words);
+        command.env_remove("QUORATE_ANCHOR").env_remove("QUORATE_ANCHOR_KEY");
+        command
+    };
+    run(&mut without_store(&format!("inspect {kept}"))).exits(2, "the file is encrypted");
+    let mut inspect = without_store("inspect - --json");
+    inspect.env("QUORATE_SECRET", SECRET);
+    assert_eq!(run_with_input(&mut inspect, &bytes).ok().json()["group_name"], "shop");
+    run_with_input(&mut inspect, &bytes[..bytes.len() - 1]).exits(2, "damaged");
+    run(without_store(&format!("restore {kept} new")).env("QUORATE_SECRET", SECRET)).ok();
+
+    kept_by(&format!("restore {kept} --into-anchor"));
+    assert_eq!(service.mode(), "4242424242");
+}
+
+#[needs(postgres)]
+#[tokio::test]
+async fn a_weak_secret_stores_no_first_value_and_an_anchor_without_a_key_is_kept_plain() {
+    let service = Service::new().await;
+    let with = |words: &str, name: &str, value: &str| {
+        run(service.command(words).env_remove("QUORATE_ANCHOR_KEY").env(name, value))
+    };
+    let create = "config set mode 1 --create";
+    with(create, "QUORATE_SECRET", "/run/secrets/quorate/group-secret").exits(2, "like a path");
+    with(create, "QUORATE_PLAINTEXT", "true").ok();
+    let said = with("config set mode 2", "QUORATE_PLAINTEXT", "true").exits(0, "(not encrypted)");
+    let kept = said.stderr.split_whitespace().find(|word| word.ends_with(".backup")).unwrap();
+    with(&format!("inspect {kept}"), "QUORATE_PLAINTEXT", "true").ok();
+}

@@ -216,7 +216,7 @@ pub struct NodeOptions {
     pub new_group: Option<String>,
     pub(super) policy: Option<Policy>,
     naming: Naming,
-    slips: slips::Slips,
+    slips: Slips,
     #[cfg(feature = "node")]
     pub(crate) code: in_code::CodeOptions,
 }
@@ -239,6 +239,24 @@ impl Naming {
             Some(prefix) => format!("{prefix}{}", field.to_ascii_uppercase()),
             None => format!("`{field}`"),
         }
+    }
+}
+
+/// What a reader has seen besides the values of the options: see [`slips`].
+#[derive(Clone, Debug, Default, Eq)]
+struct Slips {
+    /// Describes a value that is empty or has a misspelled name, and was meant to set `data_dir`.
+    data_dir: Option<String>,
+    /// Describes an empty value of `secret` or `secret_file`.
+    secret: Option<String>,
+    /// The group's name, if a variable has given it. A shell may have that for another service.
+    group_name: Option<String>,
+}
+
+/// Always equal, so that two `NodeOptions` are equal if their options are.
+impl PartialEq for Slips {
+    fn eq(&self, _: &Self) -> bool {
+        true
     }
 }
 

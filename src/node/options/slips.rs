@@ -7,23 +7,6 @@
 use super::{NodeOptions, bad_option};
 use crate::error::Result;
 
-#[derive(Clone, Debug, Default, Eq)]
-pub(super) struct Slips {
-    /// Describes a value that is empty or has a misspelled name, and was meant to set `data_dir`.
-    pub(super) data_dir: Option<String>,
-    /// Describes an empty value of `secret` or `secret_file`.
-    secret: Option<String>,
-    /// The group's name, if a variable has given it. A shell may have that for another service.
-    pub(super) group_name: Option<String>,
-}
-
-/// Always equal, so that two `NodeOptions` are equal if their options are.
-impl PartialEq for Slips {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
 impl NodeOptions {
     /// Notes that `field` was given with an empty value.
     pub(super) fn note_empty(&mut self, field: &str) {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: keys that get new revisions keep their order, and stay below the first revision.
 
+use super::excerpt::ExcerptOptions;
 use super::generation::Generations;
 use super::head::Head;
 use super::records::{Image, KeyChange, LargeValue, Table, TableRow};
@@ -11,7 +12,7 @@ use crate::api::Position;
 use crate::api::founding::EarlierRevisions;
 use crate::error::Fault;
 use crate::lmdb;
-use crate::types::Revision;
+use crate::types::{AnchorUsage, Revision};
 use crate::util::erased::sort_by_key;
 use heed::{RoTxn, RwTxn};
 use std::ops::Bound::Unbounded;
@@ -143,6 +144,13 @@ impl RestoredState {
             let unconfirmed = keys_after(view.reader().txn, store.tables, earlier.last.into())?;
             Ok(RestoredOutline { earlier, head, unconfirmed })
         })
+    }
+
+    /// The room that the state needs in an anchor of `bytes_max`. The group that begins with it has
+    /// another id, and so takes the old sessions for plain leases.
+    pub(crate) fn usage(&self, bytes_max: usize) -> Result<AnchorUsage, Fault> {
+        let options = ExcerptOptions { is_session: &|_| false, bytes_max };
+        self.with_store(|store| store.view()?.usage(&options))
     }
 
     fn revisions_before(&self, head: &Head) -> EarlierRevisions {

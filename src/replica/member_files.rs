@@ -20,6 +20,7 @@ use crate::mvcc::{BackupOrigin, ExcerptOptions, Generations, RestoredState, View
 use crate::raft::directories::refusal;
 use crate::raft::directories::retire::{self, Disposal, retire};
 use crate::raft::identity::Base;
+use crate::types::AnchorUsage;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::fs;
@@ -92,6 +93,11 @@ impl ReplicaFiles {
             return Ok(EarlierRevisions { last: u64::MAX, ..earlier });
         }
         Ok(earlier)
+    }
+
+    /// The room that the restored state in the directory needs in an anchor of `bytes_max`.
+    pub(crate) fn restored_usage(&self, bytes_max: usize) -> Result<AnchorUsage, Fault> {
+        RestoredState::in_directory(&self.data, self.map_bytes)?.usage(bytes_max)
     }
 
     /// Makes the restored state in the directory begin at the revision `first`.

@@ -266,6 +266,14 @@ impl AnchorRecord {
         self.phase == RecordPhase::Claimed && has_waited
     }
 
+    /// Whether the group, or a predecessor, has begun with data that no save has reached yet. Each
+    /// claim after a wait notes the revision of its data in [`Self::lost`], and 0 if it has none.
+    pub(crate) fn has_unsaved_origin(&self) -> bool {
+        let has_begun_with_data = self.lost.is_some_and(|lost| lost.after.get() > 0);
+        // A blank replaces a record that an operator may have deleted to accept a loss.
+        has_begun_with_data && self.saved.is_none() && self.group.is_some()
+    }
+
     fn json(&self) -> String {
         serde_json::to_string(self).expect("the record has no map")
     }

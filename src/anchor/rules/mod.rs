@@ -73,7 +73,7 @@
 mod sources;
 mod timelines;
 
-pub(crate) use sources::{choose_source, lease_deadlines, tail};
+pub(crate) use sources::{check_empty_anchor, choose_source, lease_deadlines, tail};
 
 use super::joiners::{Joiners, NONCES_KEPT};
 use super::objects::{
@@ -656,7 +656,10 @@ impl AnchorRules {
     /// Rule 7: the write that names a recovered group. It gives no permit.
     pub(crate) fn claim(&self, now: Instant, old: &SeenRecord, claimant: Claimant) -> RecordSwap {
         let Claimant { reason, address, data, restored, clock, random } = claimant;
-        let kept = data.map_or(0, |data| data.revision);
+        let kept = match data {
+            Some(data) => data.revision,
+            None => restored.map_or(0, |restored| restored.last),
+        };
         let has_waited = reason == ClaimReason::Expired;
         // The old group may have gone on writing during its last permit, at less than one revision
         // per microsecond. If the record has revision 1,000 and a permit of 30 s, the new group
@@ -682,7 +685,8 @@ impl AnchorRules {
         if mutant(Mutant::ClaimEndsLiveSessions) {
             may_lack_writes = true;
         }
-        if has_served && may_lack_writes {
+        // Until the first save, only `lost` shows that the group has begun with data.
+        if (has_served || kept > 0) && may_lack_writes {
             record.lost = Some(LostWrites { after: kept.into(), before: first_revision.into() });
         }
         swap

@@ -6,9 +6,10 @@ use crate::api::founding::{LeaseDeadlines, Tail};
 use crate::fault::{Mutant, mutant};
 
 impl AnchorRules {
-    /// Fails if the anchor is empty, although this replica knows that it has had data. Call it only
-    /// if the replica has no data either.
+    /// Fails if the anchor is empty, although the record or this replica's directory shows that the
+    /// group has had data. Call it only if the replica has no data either.
     pub(crate) fn check_empty_start(&self) -> Result<(), AnchorError> {
+        self.record().map_or(Ok(()), check_empty_anchor)?;
         let is_blank = self.record().is_some_and(|record| record.group.is_none());
         // A first founder that has crashed before its first save has retired files too.
         let has_had_data = self.has_had_data || (self.has_retired_files && is_blank);
@@ -23,10 +24,30 @@ impl AnchorRules {
         Err(AnchorError::Refused(text.to_owned()))
     }
 
+    /// Whether data of `group`, or of a restored directory for `None`, would be the first data of
+    /// the anchor.
+    pub(crate) fn is_new_to_anchor(&self, group: Option<u128>) -> bool {
+        let Some(seen) = &self.seen else { return false };
+        let is_empty = seen.saved_state == Some(None) && seen.record.saved.is_none();
+        is_empty && !group.is_some_and(|group| seen.record.names(group))
+    }
+
     /// Whether the anchor has no saved state, and no group renews the record and could write one.
     pub(crate) fn is_left_empty(&self) -> bool {
         self.current().is_some_and(|seen| seen.saved_state == Some(None) && seen.is_unrenewed())
     }
+}
+
+/// For an anchor without a saved state: fails if the group of `record` has had data nevertheless.
+pub(crate) fn check_empty_anchor(record: &AnchorRecord) -> Result<(), AnchorError> {
+    if !record.has_unsaved_origin() {
+        return Ok(());
+    }
+    let text = "the anchor's group has had data, but has not saved it: start the replica that \
+                still has its directory, or restore a backup. A directory retired-<time> there may \
+                have the data: see \"Data is missing\" in the manual. To go on without it, run \
+                `quorate anchor accept-loss`";
+    Err(AnchorError::Refused(text.to_owned()))
 }
 
 /// Rule 4: chooses the newer of the claimant's own data and the saved state. The saved state has to

@@ -259,6 +259,7 @@ impl ReplicaDriver {
             }
         } else {
             saved_state = anchor.read_saved_state().await;
+            self.check_first_data(anchor).boxed().await?;
         }
         // A member that still has a leader would stop slowly, to hand over and to end its calls.
         self.roster.set_leaderless(true);

@@ -7,6 +7,7 @@
 //! | [`following`] | joins a group, or connects to it |
 //! | [`founding`] | founds a group, and claims the anchor's record for it |
 //! | [`new_group`] | checks the options before a first founding |
+//! | [`first_data`] | refuses data that does not fit into an empty anchor |
 //! | [`own_member`] | starts and stops the member, and moves its files |
 //! | [`disk_fault`] | goes on without a member after a fault of the disk |
 //! | [`other_voter`] | wakes the driver when the other one of two voters falls silent |
@@ -17,6 +18,7 @@
 
 mod asking;
 mod disk_fault;
+mod first_data;
 mod following;
 mod founding;
 mod leaving;
@@ -83,6 +85,8 @@ pub(super) struct ReplicaDriver {
     forwarding: Tasks,
     /// Set if the directory has a restored backup, and no member.
     restored: Option<EarlierRevisions>,
+    /// Whether the start has found that the directory's data fits into the empty anchor.
+    has_measured_first_data: bool,
     /// After a fault: ends when the member has stopped, and the disk has passed its test.
     disk_test: Tasks,
     note: NoteWriter,
@@ -113,6 +117,7 @@ impl ReplicaDriver {
             port: None,
             forwarding: Tasks::default(),
             restored: None,
+            has_measured_first_data: false,
             disk_test: Tasks::default(),
             marking: Tasks::default(),
         }
@@ -178,6 +183,9 @@ impl ReplicaDriver {
     async fn after_probe(&mut self, probe: &Probe) -> Result<()> {
         self.check_member().await?;
         let steps = self.decide(probe);
+        // This follows the decision, so that it knows each read of the anchor that has made the
+        // replica ready.
+        self.check_first_data_at_start().await?;
         let taken = self.take_all(steps, probe).await;
         self.outlast_disk_fault(taken).await?;
         if let Some(member) = self.member()

@@ -41,7 +41,8 @@
 //! - Rule 4 waits longer, 60 s by default, while a member with newer data answers, or a majority of
 //!   the old voters. Either would keep more writes.
 //! - After a failover of the store, only rule 4 applies.
-//! - A replica that knows that the anchor has had data does not found an empty group.
+//! - A replica founds no empty group if its directory or the record shows that there has been data.
+//! - The first data of an anchor has to fit into it: see `src/replica/driver/first_data.rs`.
 
 use super::directory::is_foreign;
 use super::observed::{Observed, SILENT_HEARTBEATS, is_named};

@@ -28,11 +28,24 @@ impl LocalMember {
         origin: BackupOrigin,
         bytes_max: usize,
     ) -> BoxFuture<'_, Result<(LastEntry, Excerpt), Error>> {
-        self.read_whole_state(bytes_max, move |view, options| view.excerpt(&origin, options))
+        Box::pin(async move {
+            self.catch_up().await?;
+            self.read_whole_state(bytes_max, move |view, options| view.excerpt(&origin, options))
+                .await
+        })
     }
 
     /// The size of [`Self::excerpt`].
     pub(in crate::replica) async fn usage(
+        &self,
+        bytes_max: usize,
+    ) -> Result<(LastEntry, AnchorUsage), Error> {
+        self.catch_up().await?;
+        self.applied_usage(bytes_max).await
+    }
+
+    /// The same for the entries that this member has applied. It needs no leader.
+    pub(in crate::replica) async fn applied_usage(
         &self,
         bytes_max: usize,
     ) -> Result<(LastEntry, AnchorUsage), Error> {
@@ -45,7 +58,6 @@ impl LocalMember {
         read: impl FnOnce(&View, &ExcerptOptions<'_>) -> Result<T, Fault> + Send + 'static,
     ) -> BoxFuture<'_, Result<(LastEntry, T), Error>> {
         Box::pin(async move {
-            self.catch_up().await?;
             let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;
             let last = last_entry(view.applied());
             let sessions = self.sessions();

@@ -12,7 +12,7 @@ use crate::anchor::link::AnchorLink;
 use crate::anchor::objects::{
     AnchorError, AnchorRecord, DataPosition, PERIODS, PERMIT_DEFAULT, RecordPhase,
 };
-use crate::anchor::rules::{CLOCK_PART, choose_source};
+use crate::anchor::rules::{CLOCK_PART, ClaimSource, check_empty_anchor, choose_source};
 use crate::anchor::{Anchor, AnchorSlot};
 use crate::api::locate::LastEntry;
 use crate::client::Client;
@@ -267,7 +267,11 @@ impl StoredGroup {
             damaged = link.fetch(AnchorSlot::Backup).await?.map(|it| Bytes::from(it.bytes));
         }
         let position = backup.as_ref().map(|it| it.position);
-        let fault = fault.or_else(|| choose_source(record.as_ref()?, None, Ok(position)).err());
+        let refusal = |record: &AnchorRecord| match choose_source(record, None, Ok(position)) {
+            Ok(ClaimSource::Empty) => check_empty_anchor(record).err(),
+            source => source.err(),
+        };
+        let fault = fault.or_else(|| record.as_ref().and_then(refusal));
         Ok(AnchorContents {
             record: record.map(info_of),
             backup: backup.as_ref().map(|it| verified(&it.data)).transpose()?,

@@ -1,7 +1,8 @@
-//! Replicas with an anchor that return at new addresses, and that join a group which is too large.
+//! Replicas with an anchor that return at new addresses, and whose data is too large for it.
 
 use super::*;
 use quorate::KeyRange;
+use quorate::admin::{Backup, StoredGroup};
 use quorate::anchor::{Anchor, AnchorFuture, AnchorSlot, StoredObject, SwapOutcome};
 use quorate::testing::{AnchorFault, MemoryAnchor};
 use std::fs::File;
@@ -15,6 +16,7 @@ const SLOTS: [AnchorSlot; 2] = [AnchorSlot::Record, AnchorSlot::Backup];
 struct Store {
     objects: MemoryAnchor,
     bytes_max: usize,
+    refuses_saved_states: bool,
 }
 
 impl Anchor for Store {
@@ -28,6 +30,9 @@ impl Anchor for Store {
         old: Option<String>,
         new: Vec<u8>,
     ) -> AnchorFuture<'_, SwapOutcome> {
+        if self.refuses_saved_states && slot == AnchorSlot::Backup {
+            return Box::pin(async { Err(std::io::ErrorKind::StorageFull.into()) });
+        }
         self.objects.swap(slot, old, new)
     }
 
@@ -45,15 +50,66 @@ struct Anchored {
 
 impl Anchored {
     fn new() -> Self {
-        let store = Store { objects: MemoryAnchor::default(), bytes_max: 500_000 };
+        let store = Store {
+            objects: MemoryAnchor::default(),
+            bytes_max: 500_000,
+            refuses_saved_states: false,
+        };
         Self { dir: tempfile::tempdir().unwrap(), store, permit: SHORT_PERMIT }
     }
 
+    fn path(&self, dir: usize) -> PathBuf {
+        self.dir.path().join(dir.to_string())
+    }
+
+    fn stored_group(&self) -> StoredGroup {
+        let group = StoredGroup::new(self.store.clone(), "jobs").permit(self.permit);
+        group.key(quorate_test_kit::SECRET).unwrap()
+    }
+
+    async fn solo(&self, dir: usize) -> Node {
+        Node::builder(self.path(dir)).group_name("jobs").heartbeat(HEARTBEAT).solo().await.unwrap()
+    }
+
+    /// Leaves `key/1` and `bytes` more in the directory 0 of a solo run, and restores a backup of
+    /// that into the directory 1.
+    async fn fill_directories(&self, bytes: usize) {
+        let node = self.solo(0).await;
+        node.client().put("key/1", "").await.unwrap();
+        node.client().put("large/1", vec![7; bytes]).await.unwrap();
+        let mut backup = Vec::new();
+        node.backup(&mut backup).await.unwrap();
+        node.shutdown().await.unwrap();
+        let file = self.dir.path().join("backup");
+        std::fs::write(&file, backup).unwrap();
+        Backup::restore(file, self.path(1)).await.unwrap();
+    }
+
+    /// Why the replica on `dir` ends. It must not be ready before.
+    async fn refusal(&self, dir: usize) -> String {
+        // The replica reads the anchor while it opens its directory, so either can end first.
+        let replica = match self.try_open(dir).await {
+            Ok(replica) => replica,
+            Err(error) => return error.to_string(),
+        };
+        let has_ended = async || {
+            let awaited = replica.rollout_waits_for().expect("the replica is not ready");
+            awaited.starts_with("a restart of this process").then_some(awaited)
+        };
+        let text = eventually("the refusal", has_ended).await;
+        _ = replica.shutdown().await;
+        text
+    }
+
     async fn open(&self, dir: usize) -> Replica {
-        let builder = Node::builder(self.dir.path().join(dir.to_string()));
+        self.try_open(dir).await.unwrap()
+    }
+
+    async fn try_open(&self, dir: usize) -> quorate::Result<Replica> {
+        let builder = Node::builder(self.path(dir));
         let builder = builder.listen(free_address()).group_name("jobs").heartbeat(HEARTBEAT);
         let autopilot = Autopilot::anchor(self.store.clone()).permit(self.permit).learners(0);
-        builder.open_replica(autopilot.anchor_key(quorate_test_kit::SECRET)).await.unwrap()
+        builder.open_replica(autopilot.anchor_key(quorate_test_kit::SECRET)).await
     }
 
     /// Starts three voters on the directories 0 to 2.
@@ -96,6 +152,17 @@ impl Anchored {
         let path = self.dir.path().join(format!("{dir}/PROCESS"));
         let is_unlocked = || File::open(&path).unwrap().try_lock().is_ok();
         eventually("the end of a replica", async || is_unlocked()).await;
+    }
+
+    /// Founds a group from `dir`, and kills it before it has saved anything.
+    async fn crash_before_first_save(&mut self, dir: usize) {
+        self.store.refuses_saved_states = true;
+        let founder = self.open(dir).await;
+        let record = async || self.stored_group().record().await.unwrap();
+        eventually("the claim", async || record().await?.group).await;
+        until_served(&founder).await;
+        founder.crash();
+        self.store.refuses_saved_states = false;
     }
 
     fn has_noted(&self, replica: &Replica) -> bool {
@@ -211,4 +278,50 @@ async fn a_nearly_full_anchor_and_an_outage_of_its_store_hold_no_rollout() {
     service.until_ended(2).await;
     until_ready(&service.open(2).await).await;
     assert_eq!(new.rollout_waits_for(), None);
+}
+
+#[tokio::test]
+async fn a_directory_that_does_not_fit_is_refused_before_the_claim_and_enters_when_it_fits() {
+    let service = Anchored::new();
+    service.fill_directories(600_000).await;
+    for dir in [0, 1] {
+        let text = service.refusal(dir).await;
+        assert!(text.contains("does not fit") && text.contains("\"large/\""), "{text}");
+    }
+    assert_eq!(service.stored_group().record().await.unwrap().unwrap().group, None);
+
+    let node = service.solo(0).await;
+    node.client().put("large/1", vec![7; 450_000]).await.unwrap();
+    node.shutdown().await.unwrap();
+    let replica = service.open(0).await;
+    let client = until_served(&replica).await;
+    client.put("key/2", "").await.unwrap();
+    assert_eq!(count(&client).await, 2);
+    assert_eq!(service.stored_group().contents().await.unwrap().backup.unwrap().keys, 3);
+}
+
+#[tokio::test]
+async fn data_that_was_never_saved_is_followed_by_an_empty_group_only_if_an_operator_says_so() {
+    let lose = async |dir| {
+        let mut service = Anchored::new();
+        service.fill_directories(100).await;
+        service.crash_before_first_save(dir).await;
+        let text = service.refusal(2).await;
+        assert!(text.contains("has not saved it") && text.contains("accept-loss"), "{text}");
+        assert!(service.stored_group().contents().await.unwrap().fault.is_some());
+
+        let takeover = service.stored_group().take_over(false).await.unwrap();
+        takeover.draft(None, &service.path(3)).await.unwrap().commit().await.unwrap();
+        let replica = service.open(4).await;
+        assert_eq!(count(&until_served(&replica).await).await, 0);
+    };
+    join_all([0, 1].map(lose)).await;
+}
+
+#[tokio::test]
+async fn a_new_service_whose_first_replica_is_lost_before_a_save_needs_no_operator() {
+    let mut service = Anchored::new();
+    service.crash_before_first_save(0).await;
+    let replica = service.open(1).await;
+    until_served(&replica).await.put("key/1", "").await.unwrap();
 }

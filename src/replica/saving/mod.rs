@@ -7,12 +7,14 @@
 //! | [`permit`] | the wait for a save, and how the permit limits answers and leases |
 //! | [`saver`] | the task that writes to the anchor |
 //! | [`readers`] | tells each member which changes are saved, so that it may show them |
+//! | [`transfers`] | writes and reads the whole saved state, also beside appends |
 //! | [`excerpts`] | reads the data for a save from the member's state |
 
 pub(super) mod excerpts;
 mod permit;
 pub(super) mod readers;
 pub(super) mod saver;
+mod transfers;
 mod writes;
 
 use crate::anchor::link::AnchorLink;

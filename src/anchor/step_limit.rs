@@ -3,6 +3,8 @@
 //! One call can take many round trips: an adapter may have to connect, log in and find its table.
 //! A call that is dropped loses all that, so one limit for all steps would end each attempt at the
 //! same point. Each answer of the store wakes the call's future, which shows that a step has ended.
+//!
+//! A step that carries megabytes shows no progress until its end, so its limit grows with its size.
 
 use super::store::AnchorFuture;
 use futures::task::AtomicWaker;
@@ -17,6 +19,9 @@ use tokio::time::{Instant, sleep};
 
 /// A whole call may take as long as this many steps. An adapter's own timers also wake its future.
 const STEPS_MAX: u32 = 12;
+/// A call gets the time of one more step for this many bytes. With steps of 5 s, a saved state of
+/// 8 MiB has 45 s, for which a link of 2 Mbit/s is enough.
+pub(super) const STEP_BYTES: usize = 1 << 20;
 
 /// The waker of one call. Other futures of the same task do not use it.
 #[derive(Default)]
@@ -32,12 +37,16 @@ impl Wake for CallWaker {
     }
 }
 
-/// Drops `call` when one of its steps has taken `limit`.
+/// Drops `call` when one of its steps has taken `limit`, and the time for up to `bytes` of data.
 pub(super) async fn limit_steps<T>(
     mut call: AnchorFuture<'_, T>,
     limit: Duration,
+    bytes: usize,
 ) -> io::Result<T> {
-    let end = Instant::now() + limit * STEPS_MAX;
+    // An adapter may give `usize::MAX` as its size.
+    let transfer = limit.mul_f64(bytes.min(u32::MAX as usize) as f64 / STEP_BYTES as f64);
+    let end = Instant::now() + limit * STEPS_MAX + transfer;
+    let limit = limit + transfer;
     let mut timer = pin!(sleep(limit));
     let steps = Arc::new(CallWaker::default());
     let waker = Waker::from(Arc::clone(&steps));

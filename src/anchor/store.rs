@@ -22,7 +22,10 @@ pub type OpenAnchor = fn(&str, &str) -> io::Result<Arc<dyn Anchor>>;
 /// The replica drops a future that takes too long. Its time limit applies to each round trip, and
 /// starts again whenever the future is woken. The limit is a sixth of the permit (the group's
 /// lease), and a whole call may take twelve times as long. With the default permit of 30 s, that is
-/// 5 s for each round trip and 60 s for the call.
+/// 5 s for each round trip and 60 s for the call. Both get another 5 s for each MiB that the call
+/// writes, or that it may read by [`backup_bytes_max`](Self::backup_bytes_max) or
+/// [`changes_bytes_max`](Self::changes_bytes_max). Other calls go on meanwhile, and should not have
+/// to wait for a large one.
 ///
 /// A longer permit does not always give more time. If the previous call took less than a second, a
 /// late answer is probably lost, so the replica may keep to the limit of 5 s. With a permit of

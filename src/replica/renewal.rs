@@ -58,7 +58,7 @@ pub(super) async fn run(
     roster: &Roster,
     mut member: watch::Receiver<Option<Arc<MemberContext>>>,
 ) -> ! {
-    let Some(anchor) = roster.anchor.as_deref() else { pending().await };
+    let Some(anchor) = &roster.anchor else { pending().await };
     let mut task = RecordTask { anchor, roster, failing: LoggedCondition::new(anchor.period()) };
     let mut read = None;
     loop {

@@ -9,6 +9,7 @@ use quorate::auth::User;
 use quorate::recipes::Schedule;
 use quorate::testing::{AnchorFault, Group, MemoryAnchor};
 use quorate::{Client, Error, ErrorKind, KeyRange, Reason, Result};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::{Instant, sleep};
@@ -207,6 +208,50 @@ async fn with_changes_the_cost_of_a_save_follows_the_write_and_not_the_state() {
     let next = group.add_replica(serve).await.unwrap();
     let last = group.on(next, async |it| it.get("small/1").await).await.unwrap().unwrap();
     assert_eq!(last.version, 30);
+}
+
+#[tokio::test]
+async fn the_anchor_has_each_acknowledged_write_throughout_rewrites_of_its_saved_state() {
+    let anchor = MemoryAnchor::with_changes(16 * 1024);
+    let group = start(1, &anchor).await.unwrap();
+    let stored = StoredGroup::new(anchor.clone(), "test");
+    let mut saved_states = BTreeSet::new();
+    for round in 0..60_usize {
+        let write = group.on(0, async |client| {
+            // With late answers, this write overlaps a rewrite that the previous one has caused.
+            anchor.set_fault(Some(AnchorFault::Slow(SECOND / 10)));
+            let put = client.put(format!("key/{round}"), vec![7; round % 7 * 400]).await.unwrap();
+            let old = format!("key/{}", round.wrapping_sub(3));
+            client.delete(old).await.unwrap();
+            anchor.set_fault(None);
+            let contents = stored.contents().await.unwrap();
+            assert!(contents.has_all_writes() && contents.backup.unwrap().revision >= put);
+        });
+        write.await;
+        saved_states.insert(anchor.get(Backup));
+    }
+    assert!(saved_states.len() > 4, "{}", saved_states.len());
+    group.kill(0).await;
+    let next = group.add_replica(serve).await.unwrap();
+    for round in 0..60 {
+        assert_eq!(has_key(&group, next, &format!("key/{round}")).await, round >= 57, "{round}");
+    }
+}
+
+#[tokio::test]
+async fn old_changes_are_rewritten_once_and_an_idle_saved_state_is_only_read() {
+    let anchor = MemoryAnchor::with_changes(1 << 20);
+    let group = start(1, &anchor).await.unwrap();
+    group.run_for(SECOND * 6).await;
+    group.on(0, async |client| client.put("old", vec![7; 400_000]).await).await.unwrap();
+    assert!(!has(&anchor, "old"));
+    group.run_for(SECOND * 620).await;
+    assert!(has(&anchor, "old"));
+    let saved_state = anchor.get(Backup);
+    let before = anchor.bytes_read();
+    group.run_for(SECOND * 620).await;
+    assert_eq!((anchor.bytes_read() - before) / 400_000, 1);
+    assert!(anchor.get(Backup) == saved_state && alarms(&group).await.is_empty());
 }
 
 #[tokio::test]

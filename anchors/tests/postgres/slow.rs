@@ -23,6 +23,11 @@ pub(crate) struct SlowProxy {
 
 impl SlowProxy {
     pub(crate) fn new(server: &Postgres, delay: Duration) -> Self {
+        Self::with_link(server, delay, Duration::ZERO)
+    }
+
+    /// Each byte of a request or an answer also takes the time `per_byte`.
+    fn with_link(server: &Postgres, delay: Duration, per_byte: Duration) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("postgres://postgres@{}", listener.local_addr().unwrap());
         let connections = Arc::new(AtomicUsize::new(0));
@@ -31,25 +36,67 @@ impl SlowProxy {
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 counter.fetch_add(1, Ordering::SeqCst);
-                thread::spawn(move || relay(&client, port, delay));
+                thread::spawn(move || relay(client, port, delay, per_byte));
             }
         });
         Self { url, connections }
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "the delay is the fault that is tested")]
-fn relay(mut client: &TcpStream, port: u16, delay: Duration) -> io::Result<()> {
-    let mut server = TcpStream::connect(("127.0.0.1", port))?;
-    let mut answers = server.try_clone()?;
-    let mut receiver = client.try_clone()?;
-    thread::spawn(move || io::copy(&mut answers, &mut receiver));
-    let mut request = vec![0; 1 << 16];
-    while let Ok(length @ 1..) = client.read(&mut request) {
-        thread::sleep(delay);
-        server.write_all(&request[..length])?;
-    }
+fn relay(client: TcpStream, port: u16, delay: Duration, per_byte: Duration) -> io::Result<()> {
+    let server = TcpStream::connect(("127.0.0.1", port))?;
+    let answers = server.try_clone()?;
+    let receiver = client.try_clone()?;
+    thread::spawn(move || forward(&answers, &receiver, Duration::ZERO, per_byte));
+    forward(&client, &server, delay, per_byte)?;
     server.shutdown(Shutdown::Both)
+}
+
+#[allow(clippy::disallowed_methods, reason = "the delay is the fault that is tested")]
+fn forward(
+    mut from: &TcpStream,
+    mut to: &TcpStream,
+    delay: Duration,
+    per_byte: Duration,
+) -> io::Result<()> {
+    let mut bytes = vec![0; 1 << 16];
+    while let Ok(length @ 1..) = from.read(&mut bytes) {
+        thread::sleep(delay + per_byte * length as u32);
+        to.write_all(&bytes[..length])?;
+    }
+    Ok(())
+}
+
+#[needs(postgres)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_a_slow_link_small_writes_go_on_while_a_large_state_is_saved_and_it_can_be_read() {
+    let mut server = Postgres::new().await;
+    stored_group(&server.url()).end_wait().await.unwrap();
+    // The state takes 7.6 s at these 8 Mbit/s, and the limit of a small call is 5 s.
+    let proxy = SlowProxy::with_link(&server, Duration::ZERO, Duration::from_micros(1));
+    let anchor = Autopilot::anchor(open(&proxy.url, "billing").unwrap()).anchor_key(SECRET);
+    let node = Node::builder(server.dir().join("replica")).listen(&*free_address());
+    let replica = node.group_name("billing").autopilot(anchor).await.unwrap();
+    let client = replica.client();
+    for number in 0..8 {
+        let put = client.put(format!("large/{number}"), vec![7; 950_000]);
+        put.timeout(Duration::from_secs(60)).await.unwrap();
+    }
+    let changes = "SELECT sum(length(content)) < 1e6 FROM quorate_anchor WHERE slot ^@ 'change'";
+    let mut small = 0;
+    while server.value(changes) == "f" {
+        small += 1;
+        client.put(format!("small/{small}"), "").timeout(Duration::from_secs(5)).await.unwrap();
+        assert!(small < 1000, "the saved state is not rewritten");
+    }
+    assert!(small > 3, "only {small} writes were saved beside the whole state");
+    drop(replica);
+
+    let stored = stored_group(&proxy.url).timeout(Duration::from_secs(5));
+    let contents = stored.contents().await.unwrap();
+    assert!(contents.has_all_writes());
+    assert_eq!(contents.backup.unwrap().keys, 8 + small);
+    server.stop().await;
 }
 
 #[needs(postgres)]

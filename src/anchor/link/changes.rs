@@ -4,6 +4,7 @@
 //! ```text
 //! whole save   write the saved state ─▶ swap the record, and drop all changes
 //! append                                swap the record, and store one change
+//! rewrite      write the saved state ─▶ swap the record, and replace all changes by one
 //! reader       read the record ─▶ read the changes ─▶ read the saved state ─▶ merge
 //! ```
 //!
@@ -16,6 +17,7 @@ use crate::anchor::keys::AnchorKeys;
 use crate::anchor::objects::{
     AnchorChange, AnchorError, AnchorRecord, DataPosition, SavedState, StoredForm,
 };
+use crate::anchor::step_limit::STEP_BYTES;
 use crate::fault::{Mutant, mutant};
 use crate::mvcc::merge_changes;
 use crate::util::erased::sort_by_key;
@@ -25,6 +27,10 @@ use tokio::time::{Instant, sleep};
 
 /// What a change counts at least towards the store's limit, which so bounds their number.
 pub(crate) const CHANGE_BYTES_MIN: usize = 512;
+/// A renewal of the permit waits for an append, because both swap the record. An append of this size
+/// ends within three steps, which are half a permit. The leader saves larger changes with the whole
+/// state, beside which renewals go on.
+pub(crate) const CHANGE_BYTES_MAX: usize = 2 * STEP_BYTES;
 /// How often a save tries to swap the record while other processes write it.
 const SWAPS_MAX: u32 = 4;
 /// How often an interrupted leader looks whether the other process has made its swap.
@@ -33,7 +39,7 @@ const LOOKS_MAX: u32 = 25;
 /// A save that waits for its swap of the record.
 pub(crate) struct RecordedSave {
     pub(crate) position: DataPosition,
-    /// For an append: the position at which the change begins. `None` after a whole save.
+    /// The position that the record has to count as saved so far. `None` after a whole save.
     pub(crate) after: Option<DataPosition>,
     /// The number and the bytes of the change. A whole save has 0, and no bytes.
     pub(crate) number: u32,
@@ -83,7 +89,7 @@ impl AnchorLink {
                 0 => self.store.swap(AnchorSlot::Record, Some(version), new.encode()),
                 _ => self.store.append(version, new.encode(), save.number, save.change.clone()),
             };
-            match self.call_write(call, &new).await {
+            match self.call_write(call, &new, save.change.len()).await {
                 Ok(true) => return Ok(true),
                 Ok(false) => drop(turn),
                 // Only the answer may be lost. But an earlier leader may have written the same
@@ -142,7 +148,7 @@ impl AnchorLink {
         if self.changes_bytes_max == 0 {
             return Ok(Vec::new());
         }
-        let stored = self.call(self.store.read_changes()).await?;
+        let stored = self.transfer(self.store.read_changes(), self.changes_bytes_max).await?;
         let decoded = stored.iter().map(|bytes| AnchorChange::decode(bytes));
         // The data then ends before a damaged change, and the record shows that it lacks writes.
         decoded.filter(|change| *change != Err(AnchorError::DamagedSavedState)).collect()

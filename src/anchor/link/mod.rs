@@ -7,7 +7,7 @@
 mod changes;
 mod saved_state;
 
-pub(crate) use changes::{CHANGE_BYTES_MIN, RecordedSave};
+pub(crate) use changes::{CHANGE_BYTES_MAX, CHANGE_BYTES_MIN, RecordedSave};
 pub(crate) use saved_state::FoundSavedState;
 
 use super::keys::{AnchorKeys, KeyOptions};
@@ -296,8 +296,13 @@ impl AnchorLink {
     }
 
     async fn call<T>(&self, call: AnchorFuture<'_, T>) -> Result<T, AnchorError> {
+        self.transfer(call, 0).await
+    }
+
+    /// Runs a `call` that sends or receives up to `bytes` of data.
+    async fn transfer<T>(&self, call: AnchorFuture<'_, T>, bytes: usize) -> Result<T, AnchorError> {
         let began = Instant::now();
-        let answer = limit_steps(call, self.next_limit()).await;
+        let answer = limit_steps(call, self.next_limit(), bytes).await;
         if answer.is_ok() {
             *self.answer_time.lock().ignore_poison() = Some(began.elapsed());
         }
@@ -322,7 +327,8 @@ impl AnchorLink {
         &self,
         slot: AnchorSlot,
     ) -> Result<Option<StoredObject>, AnchorError> {
-        self.call(self.store.read(slot)).await
+        let bytes = if slot == AnchorSlot::Backup { self.bytes_max } else { 0 };
+        self.transfer(self.store.read(slot), bytes).await
     }
 
     pub(crate) async fn fetch_record(&self) -> Result<Option<(AnchorRecord, String)>, AnchorError> {
@@ -429,17 +435,20 @@ impl AnchorLink {
 
     async fn call_swap(&self, swap: &RecordSwap) -> Result<bool, AnchorError> {
         let call = self.store.swap(AnchorSlot::Record, swap.version.clone(), swap.record.encode());
-        self.call_write(call, &swap.record).await
+        self.call_write(call, &swap.record, 0).await
     }
 
-    /// Runs a `call` that writes `record`.
+    /// Runs a `call` that writes `record`, and a change of `bytes`.
     async fn call_write(
         &self,
         call: AnchorFuture<'_, SwapOutcome>,
         record: &AnchorRecord,
+        bytes: usize,
     ) -> Result<bool, AnchorError> {
         *self.written.lock().ignore_poison() = None;
-        let SwapOutcome::Written(version) = self.call(call).await? else { return Ok(false) };
+        let SwapOutcome::Written(version) = self.transfer(call, bytes).await? else {
+            return Ok(false);
+        };
         *self.written.lock().ignore_poison() = version.map(|version| (record.clone(), version));
         Ok(true)
     }

@@ -6,6 +6,8 @@ use crate::anchor::{AnchorSlot, SwapOutcome};
 use crate::api::level::Level;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 
 /// The saved state in the store, as a writer needs to know it.
 #[derive(Default)]
@@ -25,8 +27,11 @@ impl AnchorLink {
         if !self.keys.needs_check(record.saved.is_some(), self.short_permit())? {
             return Ok(());
         }
-        match self.fetch_saved_state().await {
-            Err(AnchorError::OtherSecret) => Err(AnchorError::OtherSecret),
+        // A renewal may wait behind this read. A leader checks again before it writes.
+        let has_permit = self.rules().has_any_permit(Instant::now());
+        let limit = if has_permit { self.period } else { Duration::MAX };
+        match timeout(limit, self.fetch_saved_state()).await {
+            Ok(Err(AnchorError::OtherSecret)) => Err(AnchorError::OtherSecret),
             _ => Ok(()),
         }
     }
@@ -93,7 +98,9 @@ impl AnchorLink {
         level: Level,
     ) -> Result<SwapOutcome, AnchorError> {
         let (bytes, seal) = self.keys.seal_saved_state(new, level)?;
-        let outcome = self.call(self.store.swap(AnchorSlot::Backup, version, bytes)).await?;
+        let size = bytes.len();
+        let outcome =
+            self.transfer(self.store.swap(AnchorSlot::Backup, version, bytes), size).await?;
         if outcome.is_written() {
             self.keys.note_written(seal);
         }

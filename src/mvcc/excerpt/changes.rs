@@ -137,6 +137,15 @@ impl ChangedRows {
         self.head?.applied
     }
 
+    /// Adds the rows of the batches that follow these.
+    pub(crate) fn extend(&mut self, later: &Self) {
+        self.keys.extend(later.keys.clone());
+        self.leases.extend(&later.leases);
+        self.policy = later.policy.clone().or(self.policy.take());
+        self.head = later.head.or(self.head);
+        self.bytes += later.bytes;
+    }
+
     pub(crate) fn encode(self) -> Bytes {
         fn row<R: TableRow>(key: &[u8], row: Option<&R>) -> ChangedRow {
             let encoded = row.map(|row| row.with_encoded(key, Bytes::copy_from_slice));

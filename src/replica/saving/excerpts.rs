@@ -6,7 +6,7 @@ use crate::api::locate::LastEntry;
 use crate::error::{Error, Fault};
 use crate::member::backup::stopped_member::{has_entry, last_entry};
 use crate::member::local_member::LocalMember;
-pub(crate) use crate::mvcc::{BackupOrigin, Excerpt, ExcerptOptions, keys_of_backup};
+pub(crate) use crate::mvcc::{BackupOrigin, ChangedRows, Excerpt, ExcerptOptions, keys_of_backup};
 use crate::mvcc::{BackupVerifier, LogPosition, View};
 use crate::raft::{calls, run_blocking};
 use crate::types::{AnchorUsage, BackupInfo};

@@ -8,16 +8,27 @@
 //!
 //! A save appends the rows that the [journal](crate::raft::state::journal) has collected. It writes
 //! the whole state instead if it is the first one, if the previous one has failed, if the store or
-//! the group's level has no changes, if the changes are too many or too old, and if the secrets
+//! the group's level has no changes, if the store has no room for the change, and if the secrets
 //! have changed.
+//!
+//! Before the changes fill their room, or when they are old, the task *rewrites* the saved state.
+//! Appends go on meanwhile, so no client waits for megabytes to cross a slow link:
+//!
+//! ```text
+//! saved state   at 10 ──── is written for position 20 ────▶ at 20
+//! changes       10–15, 15–20, and meanwhile 20–21, 21–23 ─────────▶ one swap leaves only 20–23
+//! ```
+//!
+//! At each moment, the stored changes lead from the stored state to the saved position.
 //!
 //! The task also checks that the store still has the saved state, at least three times in a permit.
 //! A check counts the changes, asks for the version of the saved state, and reads that if it has
 //! changed.
 
-use crate::anchor::SwapOutcome;
+use super::excerpts::ChangedRows;
+use super::transfers::{Transfer, VerifiedVersion, store};
 use crate::anchor::link::{
-    AnchorLink, CHANGE_BYTES_MIN, FoundSavedState, RecordedSave, SaveProgress,
+    AnchorLink, CHANGE_BYTES_MAX, CHANGE_BYTES_MIN, FoundSavedState, RecordedSave, SaveProgress,
 };
 use crate::anchor::objects::{AnchorChange, AnchorError, DataPosition, SavedState};
 use crate::api::level::Level;
@@ -26,19 +37,23 @@ use crate::logging::LoggedCondition;
 use crate::member::context::MemberContext;
 use crate::types::AnchorUsage;
 use crate::util::backoff::Backoff;
+use futures::future::OptionFuture;
 use futures::{FutureExt, select_biased};
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Damage in the store shows only in a read. So the leader reads a saved state this often although
-/// its version is the same, and replaces changes of this age by a whole save.
+/// its version is the same, and replaces changes of this age by a rewrite.
 const TRUSTED_FOR: Duration = Duration::from_secs(600);
 /// The least time from one whole save to the next, for a state that fills the anchor.
 const WHOLE_SAVES_APART: Duration = Duration::from_secs(1);
+/// A rewrite begins when only this part of the room for changes is left for the appends beside it.
+const SPARE_PART: usize = 8;
 
 struct Saver<'a> {
-    anchor: &'a AnchorLink,
+    anchor: &'a Arc<AnchorLink>,
     leader: &'a MemberContext,
     logged: &'a mut SaverConditions,
     /// The position of the latest whole save of this leadership.
@@ -46,6 +61,9 @@ struct Saver<'a> {
     verified: Option<VerifiedVersion>,
     /// `None` if the next save has to be a whole one.
     appended: Option<AppendedChanges>,
+    rewrite: Option<Rewrite>,
+    /// The read that looks for damage. It gives whether the saved state is intact.
+    reading: Option<Transfer<bool>>,
     /// The count of renewals at the start of the latest save.
     renewals: u64,
     next_whole_save: Instant,
@@ -59,16 +77,28 @@ struct AppendedChanges {
     /// The position and the number of the last one.
     position: DataPosition,
     number: u32,
+    /// How many of them are not empty.
+    count: usize,
     bytes: usize,
     since: Instant,
 }
 
-/// A version of the stored object that the task has written, or has read and found good.
-struct VerifiedVersion {
-    version: String,
+impl AppendedChanges {
+    /// After a swap that has dropped all changes.
+    fn none(position: DataPosition, since: Instant) -> Self {
+        Self { position, number: 0, count: 0, bytes: 0, since }
+    }
+}
+
+/// A write of the saved state beside which appends go on.
+struct Rewrite {
+    write: Transfer<Option<VerifiedVersion>>,
+    /// The position of the new saved state.
     position: DataPosition,
-    /// When the task has last read a saved state.
-    read_at: Instant,
+    began: Instant,
+    /// The rows of all saves after the position `from`, which is not above `position`.
+    rows: ChangedRows,
+    from: DataPosition,
 }
 
 enum SaveFailure {
@@ -86,7 +116,7 @@ struct SaverConditions {
 }
 
 pub(in crate::replica) async fn save_while_leading(
-    anchor: &AnchorLink,
+    anchor: &Arc<AnchorLink>,
     member: &MemberContext,
 ) -> ! {
     let mut leadership = member.leader.changes();
@@ -112,7 +142,7 @@ impl Drop for Saver<'_> {
 
 impl<'a> Saver<'a> {
     fn begin(
-        anchor: &'a AnchorLink,
+        anchor: &'a Arc<AnchorLink>,
         leader: &'a MemberContext,
         logged: &'a mut SaverConditions,
     ) -> Self {
@@ -127,6 +157,8 @@ impl<'a> Saver<'a> {
             written: None,
             verified: None,
             appended: None,
+            rewrite: None,
+            reading: None,
             renewals: 0,
             next_whole_save: now,
             next_check: now,
@@ -145,11 +177,17 @@ impl<'a> Saver<'a> {
             if is_due {
                 self.save().await;
             }
+            if self.is_rewrite_due() {
+                self.begin_rewrite().await;
+            }
             if Instant::now() >= self.next_check {
                 self.check().await;
             }
             if !is_due {
+                let written =
+                    self.rewrite.as_mut().map(|rewrite| rewrite.write.outcome().boxed().fuse());
                 select_biased! {
+                    _ = OptionFuture::from(written) => {}
                     _ = wanted.changed().fuse() => {}
                     _ = progress.changed().fuse() => {}
                     () = sleep_until(self.next_check).fuse() => {}
@@ -166,10 +204,10 @@ impl<'a> Saver<'a> {
         {
             return true;
         }
-        let has_old_changes =
-            |changes: AppendedChanges| changes.number > 0 && changes.since.elapsed() >= TRUSTED_FOR;
-        let has_work = self.leader.needed_position() > Some(examined)
-            || self.appended.is_some_and(has_old_changes);
+        if self.rewrite.as_ref().is_some_and(|rewrite| rewrite.write.has_ended()) {
+            return true;
+        }
+        let has_work = self.leader.needed_position() > Some(examined);
         progress.renewals != self.renewals && (has_work || self.is_seal_outdated())
     }
 
@@ -181,10 +219,7 @@ impl<'a> Saver<'a> {
         let began = Instant::now();
         let before = *self.anchor.saving.borrow();
         self.renewals = before.renewals;
-        let outcome = match self.next_change().filter(|_| before.saved.is_some()) {
-            Some((save, appended)) => self.record(&save, Some(appended)).await,
-            None => self.save_whole_state(before.is_failing).await,
-        };
+        let outcome = self.write(before).await;
         let error = match &outcome {
             Ok(_) => None,
             Err(SaveFailure::NoQuorum) => return sleep(self.retries.next()).await,
@@ -224,14 +259,43 @@ impl<'a> Saver<'a> {
         }
     }
 
-    /// The next append, and the changes after it. `None` if the whole state has to be saved.
-    fn next_change(&mut self) -> Option<(RecordedSave, AppendedChanges)> {
-        let old = self.appended.take().filter(|old| old.since.elapsed() < TRUSTED_FOR)?;
-        if self.is_seal_outdated() {
-            return None;
+    /// Saves all entries that are applied now, in the cheapest way.
+    async fn write(&mut self, before: SaveProgress) -> Result<DataPosition, SaveFailure> {
+        let mut rewrite = self.rewrite.take();
+        let may_append = before.saved.is_some() && !self.is_seal_outdated();
+        let old = self.appended.take();
+        let (true, Some(old), Some(rows)) =
+            (may_append, old, self.leader.state.journal.take_rows())
+        else {
+            drop(rewrite);
+            return self.save_whole_state(before.is_failing).await;
+        };
+        let applied = rows.applied().map(|entry| self.leader.position_of(entry));
+        let position = applied.unwrap_or(old.position).max(old.position);
+        if let Some(rewrite) = &mut rewrite {
+            rewrite.rows.extend(&rows);
         }
-        let rows = self.leader.state.journal.take_rows()?;
-        let position = self.leader.position_of(rows.applied()?);
+        let is_written = rewrite.as_ref().is_some_and(|rewrite| rewrite.write.has_ended());
+        if !is_written && let Some((change, appended)) = self.next_change(old, position, rows) {
+            self.rewrite = rewrite;
+            let number = old.number + 1;
+            let save = RecordedSave { position, after: Some(old.position), number, change };
+            return self.record(&save, Some(AppendedChanges { number, ..appended })).await;
+        }
+        match rewrite {
+            Some(rewrite) => self.end_rewrite(rewrite, old.position, position).await,
+            None => self.save_whole_state(before.is_failing).await,
+        }
+    }
+
+    /// The change that leads from `old` to `position`, and all changes with it. `None` if there is
+    /// no such change, or no room for it.
+    fn next_change(
+        &mut self,
+        old: AppendedChanges,
+        position: DataPosition,
+        rows: ChangedRows,
+    ) -> Option<(Vec<u8>, AppendedChanges)> {
         if position <= old.position {
             return None;
         }
@@ -239,15 +303,59 @@ impl<'a> Saver<'a> {
         // After a failure, the whole save reports the cause.
         let change = self.anchor.keys.seal_change(&change).ok()?;
         let bytes = old.bytes + change.len().max(CHANGE_BYTES_MIN);
-        let number = old.number + 1;
-        let save = RecordedSave { position, after: Some(old.position), number, change };
-        let appended = AppendedChanges { position, number, bytes, since: old.since };
-        if bytes > self.anchor.changes_bytes_max {
-            // The store has just taken as many bytes of changes, so a pause would spare it little.
+        if bytes > self.anchor.changes_bytes_max || change.len() > CHANGE_BYTES_MAX {
+            // The changes are large themselves, so a pause would spare the store little.
             self.next_whole_save = Instant::now();
             return None;
         }
-        Some((save, appended))
+        Some((change, AppendedChanges { position, count: old.count + 1, bytes, ..old }))
+    }
+
+    fn is_rewrite_due(&self) -> bool {
+        let Some(changes) = self.appended else { return false };
+        let room = self.anchor.changes_bytes_max;
+        let is_full = changes.bytes >= room - room / SPARE_PART;
+        let is_old = changes.since.elapsed() >= TRUSTED_FOR;
+        self.rewrite.is_none() && changes.count > 0 && (is_full || is_old)
+    }
+
+    async fn begin_rewrite(&mut self) {
+        let began = Instant::now();
+        let (Some(appended), Ok((saved_state, level))) = (self.appended, self.read_state().await)
+        else {
+            // A whole save follows, and reports the cause.
+            self.appended = None;
+            return self.anchor.doubt_saved_state();
+        };
+        let position = saved_state.position;
+        let anchor = Arc::clone(self.anchor);
+        let known = self.verified.take();
+        let write =
+            Transfer::begin(async move { store(&anchor, known, &saved_state, level).await });
+        let rows = ChangedRows::default();
+        self.rewrite = Some(Rewrite { write, position, began, rows, from: appended.position });
+    }
+
+    /// Waits for the new saved state. Then moves the record from `saved` to `position`, and in the
+    /// same swap replaces all changes by one that has the rows since the start of the rewrite.
+    async fn end_rewrite(
+        &mut self,
+        rewrite: Rewrite,
+        saved: DataPosition,
+        position: DataPosition,
+    ) -> Result<DataPosition, SaveFailure> {
+        let Rewrite { mut write, position: written, began, rows, from } = rewrite;
+        self.verified = write.outcome().await.map_err(|error| self.failure(error))?;
+        failpoint(Failpoint::SavedStateStored);
+        self.written = Some(written);
+        self.note_in_store(began);
+        let last = match position > written {
+            true => self.next_change(AppendedChanges::none(from, began), position, rows),
+            false => Some((Vec::new(), AppendedChanges::none(position, began))),
+        };
+        let Some((change, appended)) = last else { return self.save_whole_state(false).await };
+        let save = RecordedSave { position, after: Some(saved), number: 0, change };
+        self.record(&save, Some(appended)).await
     }
 
     /// `appended` is what the next append would follow.
@@ -274,8 +382,30 @@ impl<'a> Saver<'a> {
         }
         sleep_until(self.next_whole_save).await;
         let began = Instant::now();
+        self.leader.state.journal.restart_rows();
+        let (saved_state, level) = self.read_state().await?;
+        let position = saved_state.position;
+        let save = RecordedSave { position, after: None, number: 0, change: Vec::new() };
+        if mutant(Mutant::ChangesAreDroppedFirst) {
+            self.record(&save, None).await?;
+        }
+        let stored = store(self.anchor, self.verified.take(), &saved_state, level).await;
+        self.verified = stored.map_err(|error| self.failure(error))?;
+        failpoint(Failpoint::SavedStateStored);
+        self.written = Some(position);
+        self.note_in_store(began);
+        if mutant(Mutant::WholeSaveNeedsNoRecord) {
+            return Ok(position);
+        }
+        // A replica of a lower level would read the saved state without its changes.
+        let may_append = level >= Level::SAVED_WRITES;
+        self.record(&save, may_append.then_some(AppendedChanges::none(position, began))).await
+    }
+
+    /// The data after all entries that are committed now, and its level.
+    async fn read_state(&mut self) -> Result<(SavedState, Level), SaveFailure> {
+        let began = Instant::now();
         let journal = &self.leader.state.journal;
-        journal.restart_rows();
         journal.begin_measuring();
         let (last, excerpt) =
             self.leader.excerpt(self.anchor.bytes_max).await.map_err(|error| {
@@ -291,40 +421,7 @@ impl<'a> Saver<'a> {
         let part_of_limit = bytes as f64 / self.anchor.bytes_max as f64;
         self.next_whole_save = began + WHOLE_SAVES_APART.mul_f64(part_of_limit);
         let data = excerpt.bytes.ok_or(SaveFailure::TooLarge(position, excerpt.usage))?;
-        let save = RecordedSave { position, after: None, number: 0, change: Vec::new() };
-        if mutant(Mutant::ChangesAreDroppedFirst) {
-            self.record(&save, None).await?;
-        }
-        let saved_state = self.anchor.saved_state_at(position, data);
-        self.store(&saved_state, excerpt.level).await.map_err(|error| self.failure(error))?;
-        failpoint(Failpoint::SavedStateStored);
-        self.written = Some(position);
-        self.note_in_store(began);
-        if mutant(Mutant::WholeSaveNeedsNoRecord) {
-            return Ok(position);
-        }
-        // A replica of a lower level would read the saved state without its changes.
-        let may_append = excerpt.level >= Level::SAVED_WRITES;
-        let appended = AppendedChanges { position, number: 0, bytes: 0, since: began };
-        self.record(&save, may_append.then_some(appended)).await
-    }
-
-    async fn store(&mut self, saved_state: &SavedState, level: Level) -> Result<(), AnchorError> {
-        let position = saved_state.position;
-        let mut read_at = Instant::now();
-        let mut outcome = SwapOutcome::Refused;
-        if let Some(old) = self.verified.take().filter(|old| old.position < position) {
-            outcome = self.anchor.swap_saved_state(Some(old.version), saved_state, level).await?;
-            read_at = old.read_at;
-        }
-        let version = match outcome {
-            SwapOutcome::Written(version) => version,
-            SwapOutcome::Refused => {
-                self.anchor.store_saved_state(saved_state, level, false).await?
-            }
-        };
-        self.verified = version.map(|version| VerifiedVersion { version, position, read_at });
-        Ok(())
+        Ok((self.anchor.saved_state_at(position, data), excerpt.level))
     }
 
     /// Records that the store has had the saved state in a call that has begun at `began`.
@@ -402,13 +499,17 @@ impl<'a> Saver<'a> {
         }
         let Some(written) = self.written else { return Ok(true) };
         // After a gap, a reader could use none of the later changes either.
-        let appended = self.appended.map_or(0, |changes| changes.number as usize);
+        let appended = self.appended.map_or(0, |changes| changes.count);
         if appended > 0 && self.anchor.count_changes().await? < appended {
             return Ok(false);
         }
+        // The version is about to change, and a read would only compete for the link.
+        if self.rewrite.is_some() {
+            return Ok(true);
+        }
         if let Some(known) = &self.verified
-            && known.read_at.elapsed() < TRUSTED_FOR
             && self.anchor.saved_state_version().await?.as_ref() == Some(&known.version)
+            && self.is_trusted().await
         {
             return Ok(true);
         }
@@ -423,6 +524,28 @@ impl<'a> Saver<'a> {
         }
         self.verified = Some(VerifiedVersion { version, position, read_at: Instant::now() });
         Ok(true)
+    }
+
+    /// Whether the verified saved state counts as intact. When that has not been seen for too long,
+    /// a task reads it again, and it counts until that read has failed.
+    async fn is_trusted(&mut self) -> bool {
+        let Some(known) = &mut self.verified else { return false };
+        if known.read_at.elapsed() < TRUSTED_FOR {
+            self.reading = None;
+            return true;
+        }
+        let anchor = Arc::clone(self.anchor);
+        let read = async move { Ok(anchor.fetch_saved_state().await?.opened.is_some()) };
+        let reading = self.reading.get_or_insert_with(|| Transfer::begin(read));
+        if !reading.has_ended() {
+            return true;
+        }
+        let is_intact = reading.outcome().await == Ok(true);
+        self.reading = None;
+        if is_intact {
+            known.read_at = Instant::now();
+        }
+        is_intact
     }
 
     fn note_usage(&mut self, usage: &AnchorUsage) {

@@ -6,13 +6,19 @@
 //! the standby lacks.
 
 use super::errors::convert;
+use super::scram_only::{ScramOnly, ScramOnlyTls};
 use super::timeline;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use tokio_postgres::config::Host;
+use tokio_postgres::error::DbError;
+use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, Row, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -48,15 +54,45 @@ pub(super) struct Connection {
     pub(super) client: Client,
     /// Whether the database had few free connections when this one was opened.
     pub(super) is_crowded: bool,
-    /// Whether the role can read the server's timeline.
-    pub(super) has_timeline: bool,
+    /// Why the role cannot read the server's timeline, if it cannot.
+    pub(super) timeline_refusal: Option<DbError>,
     has_skipped_standby: Arc<AtomicBool>,
     _task: JoinSet<()>,
 }
 
 impl Connection {
     pub(super) async fn open(config: &Config, tls: MakeRustlsConnect) -> Result<Self, Error> {
-        let (client, mut connection) = config.connect(tls).await?;
+        config.connect(tls).await.map(Self::new)
+    }
+
+    /// Like [`Self::open`], but shows the password only through SCRAM. `config` has to require TLS.
+    pub(super) async fn open_with_scram(
+        config: &Config,
+        tls: MakeRustlsConnect,
+    ) -> Result<Self, Error> {
+        config.connect(ScramOnlyTls(tls)).await.map(Self::new)
+    }
+
+    /// The same if TLS is optional. tokio-postgres would give no access to a plain socket of its own.
+    pub(super) async fn open_with_scram_on(
+        socket: TcpStream,
+        config: &Config,
+        tls: MakeRustlsConnect,
+    ) -> Result<Self, Error> {
+        let host = match config.get_hosts() {
+            [Host::Tcp(name)] => name,
+            _ => "",
+        };
+        let Ok(tls) =
+            MakeTlsConnect::<ScramOnly<TcpStream>>::make_tls_connect(&mut ScramOnlyTls(tls), host);
+        config.connect_raw(ScramOnly::new(socket), tls).await.map(Self::new)
+    }
+
+    fn new<S, T>((client, mut connection): (Client, tokio_postgres::Connection<S, T>)) -> Self
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
         let has_skipped_standby = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&has_skipped_standby);
         let task = async move {
@@ -70,13 +106,26 @@ impl Connection {
                 }
             }
         };
-        Ok(Self {
+        Self {
             client,
             is_crowded: false,
-            has_timeline: false,
+            timeline_refusal: None,
             has_skipped_standby,
             _task: JoinSet::from_iter([task]),
-        })
+        }
+    }
+
+    pub(super) fn has_timeline(&self) -> bool {
+        self.timeline_refusal.is_none()
+    }
+
+    /// The check of `target_session_attrs=read-write`.
+    pub(super) async fn check_writable(&self) -> io::Result<()> {
+        let rows = self.client.query_typed("SHOW transaction_read_only", &[]).await;
+        match rows.map_err(convert)?.first().map(|row| row.try_get(0)) {
+            Some(Ok("off")) => Ok(()),
+            _ => Err(io::Error::other("the database does not allow writes")),
+        }
     }
 
     pub(super) async fn check_primary(&self) -> io::Result<()> {
@@ -84,14 +133,13 @@ impl Connection {
         row_of_primary(rows.map_err(convert)?).map(drop)
     }
 
-    /// Like [`Self::check_primary`]. The same round trip sets [`Self::has_timeline`].
+    /// Like [`Self::check_primary`]. The same round trip sets [`Self::timeline_refusal`].
     pub(super) async fn check_timeline(&mut self) -> io::Result<()> {
-        match self.client.query_typed(&timeline::probe(), &[]).await {
-            Err(error) if timeline::is_unreadable(&error) => self.check_primary().await,
-            rows => {
-                self.has_timeline = true;
-                row_of_primary(rows.map_err(convert)?).map(drop)
-            }
+        let answer = self.client.query_typed(&timeline::probe(), &[]).await;
+        self.timeline_refusal = answer.as_ref().err().and_then(timeline::lasting_refusal).cloned();
+        match self.has_timeline() {
+            true => row_of_primary(answer.map_err(convert)?).map(drop),
+            false => self.check_primary().await,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Tells the errors that need an operator from an outage, and adds the next step.
 
+use super::scram_only::WANTS_PASSWORD;
 use crate::invalid;
 use rustls::CertificateError;
 use std::error::Error as _;
@@ -153,6 +154,11 @@ fn advice(error: &Error) -> Option<String> {
             }
         },
         (_, NO_TLS) => "turn it on, or change sslmode (PGSSLMODE)",
+        (_, WANTS_PASSWORD) => {
+            "it was not sent, because no certificate has proved who asks. Let the user log in \
+             with scram-sha-256, or add sslmode=verify-full to the address. If you trust the \
+             network, add sslmode=require, or sslmode=prefer for a server without TLS"
+        }
         (_, "password missing") => {
             "give it in the address, in PGPASSWORD, or with password_file=<file>. A passfile \
              needs a line for this host, port, database and user"

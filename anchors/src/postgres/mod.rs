@@ -19,6 +19,7 @@ mod errors;
 mod parameters;
 mod password;
 mod pool;
+mod scram_only;
 mod servers;
 mod table;
 mod timeline;
@@ -41,7 +42,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryMessage};
 
-/// A whole save has to end within a sixth of the permit.
+/// Writes wait for the first save of each Raft leader, which reads and writes the whole state.
 const SAVED_STATE_BYTES_MAX: usize = 8 << 20;
 /// With less, the whole saves of a large state would cause most of the WAL.
 const CHANGES_BYTES_MAX: usize = SAVED_STATE_BYTES_MAX;
@@ -182,7 +183,7 @@ impl Postgres {
     ) -> io::Result<Option<Vec<Row>>> {
         let key: [Parameter<'_>; 2] = [(&self.name, Type::TEXT), (&slot, Type::TEXT)];
         let is_write = !statement.starts_with("SELECT");
-        let has_timeline = slot == slot_name(AnchorSlot::Record) && connection.has_timeline;
+        let has_timeline = slot == slot_name(AnchorSlot::Record) && connection.has_timeline();
         let statement = statement.replace(":version", &timeline::version(has_timeline));
         let mut has_searched_again = false;
         let mut conflicts = 0;
@@ -221,8 +222,8 @@ impl Postgres {
             if has_written {
                 self.pool.note_write();
             }
-            if has_written && !connection.has_timeline {
-                self.lack_of_timeline.call_once(timeline::warn_of_lack);
+            if has_written && let Some(refusal) = &connection.timeline_refusal {
+                self.lack_of_timeline.call_once(|| timeline::warn_of_lack(refusal));
             }
             if has_written && !tables.has_group && !tables.doubtful.is_empty() {
                 tracing::warn!(
@@ -440,7 +441,7 @@ impl Anchor for Postgres {
             let loan = self.pool.begin_loan();
             let Some(schema) = self.tables(&connection).await?.own else { return Ok(None) };
             let update = INTERRUPT.replace(":name", &hex(&self.name));
-            let update = update.replace(":version", &timeline::version(connection.has_timeline));
+            let update = update.replace(":version", &timeline::version(connection.has_timeline()));
             let update = update.replace(":table", &qualified(&schema));
             let statement = format!("{} {update}, {DURABLY}", self.mark);
             let answer = connection.client.simple_query(&statement).await.map_err(convert)?;

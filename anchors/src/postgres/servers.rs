@@ -10,11 +10,12 @@ use crate::{invalid, unblocked};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio_postgres::Config;
+use tokio::net::TcpStream;
 use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+use tokio_postgres::error::DbError;
+use tokio_postgres::{Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// After this time without an answer, the adapter also tries the next server.
@@ -38,7 +39,7 @@ pub(super) struct Servers {
     config: Config,
     hosts: Vec<Host>,
     /// Set after a server has refused to tell its timeline. Each refusal is an error in its log.
-    lacks_timeline: AtomicBool,
+    timeline_refusal: OnceLock<DbError>,
 }
 
 struct Host {
@@ -56,8 +57,8 @@ impl Servers {
         // Report a missing file at the start.
         protection.connector(&parameters)?;
         password::of_password_file(&parameters)?;
-        let lacks_timeline = AtomicBool::new(false);
-        Ok(Self { parameters: Arc::new(parameters), protection, config, hosts, lacks_timeline })
+        let timeline_refusal = OnceLock::new();
+        Ok(Self { parameters: Arc::new(parameters), protection, config, hosts, timeline_refusal })
     }
 
     pub(super) async fn connect(&self) -> io::Result<Connection> {
@@ -102,10 +103,10 @@ impl Servers {
 
     async fn log_in(&self, mut config: Config, tls: &MakeRustlsConnect) -> io::Result<Connection> {
         let mode = config.get_ssl_mode();
-        let connection = match Connection::open(&config, tls.clone()).await {
+        let connection = match self.open(&config, tls).await? {
             Err(error) if self.protection.allows_plain_text(mode) && is_turned_away(&error) => {
                 config.ssl_mode(SslMode::Disable);
-                let plain = Connection::open(&config, tls.clone()).await;
+                let plain = self.open(&config, tls).await?;
                 plain.map_err(|it| if is_turned_away(&it) { error } else { it })
             }
             Err(error) if mode == SslMode::Require && self.protection.is_default => {
@@ -114,13 +115,43 @@ impl Servers {
             opened => opened,
         };
         let mut connection = connection.map_err(convert)?;
-        if self.lacks_timeline.load(Ordering::SeqCst) {
+        if let Some(refusal) = self.timeline_refusal.get() {
+            connection.timeline_refusal = Some(refusal.clone());
             connection.check_primary().await?;
         } else {
             connection.check_timeline().await?;
-            self.lacks_timeline.store(!connection.has_timeline, Ordering::SeqCst);
+        }
+        if let Some(refusal) = &connection.timeline_refusal {
+            self.timeline_refusal.get_or_init(|| refusal.clone());
         }
         Ok(connection)
+    }
+
+    /// The inner error is that of the handshake or the login.
+    async fn open(
+        &self,
+        config: &Config,
+        tls: &MakeRustlsConnect,
+    ) -> io::Result<Result<Connection, Error>> {
+        let mode = config.get_ssl_mode();
+        let is_guarded = config.get_password().is_some() && self.protection.needs_scram(mode);
+        // A Unix socket has no IP address, and the rights of its directory protect it.
+        let (true, [ip], [port]) = (is_guarded, config.get_hostaddrs(), config.get_ports()) else {
+            return Ok(Connection::open(config, tls.clone()).await);
+        };
+        if mode == SslMode::Require {
+            return Ok(Connection::open_with_scram(config, tls.clone()).await);
+        }
+        // The server is on loopback, so the socket needs no keepalives.
+        let socket = TcpStream::connect((*ip, *port)).await.map_err(io::Error::other)?;
+        socket.set_nodelay(true).map_err(io::Error::other)?;
+        let opened = Connection::open_with_scram_on(socket, config, tls.clone()).await;
+        if let Ok(connection) = &opened
+            && config.get_target_session_attrs() == TargetSessionAttrs::ReadWrite
+        {
+            connection.check_writable().await?;
+        }
+        Ok(opened)
     }
 }
 

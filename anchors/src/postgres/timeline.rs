@@ -10,6 +10,7 @@
 
 use quorate::anchor::StoreTimeline;
 use tokio_postgres::Error;
+use tokio_postgres::error::{DbError, SqlState};
 
 const SYSTEM: &str = "(pg_control_system()).system_identifier,
     (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database())";
@@ -36,17 +37,25 @@ pub(super) fn probe() -> String {
     format!("SELECT pg_is_in_recovery(), concat({SYSTEM}, {NUMBER})")
 }
 
-/// Whether the server would refuse the [`probe`] again.
-pub(super) fn is_unreadable(error: &Error) -> bool {
-    let Some(state) = error.code() else { return false };
-    !PASSING_CLASSES.iter().any(|class| state.code().starts_with(class))
+/// The server's error, if it would refuse the [`probe`] again.
+pub(super) fn lasting_refusal(error: &Error) -> Option<&DbError> {
+    let refusal = error.as_db_error()?;
+    let passes = PASSING_CLASSES.iter().any(|class| refusal.code().code().starts_with(class));
+    (!passes).then_some(refusal)
 }
 
-pub(super) fn warn_of_lack() {
+pub(super) fn warn_of_lack(refusal: &DbError) {
+    let remedy = match *refusal.code() {
+        SqlState::INSUFFICIENT_PRIVILEGE => {
+            "let the user execute pg_control_system, pg_current_wal_lsn and pg_walfile_name"
+        }
+        _ => "see \"Failover\" in the manual for the server's settings",
+    };
     tracing::warn!(
-        "the anchor cannot read the database's timeline, so a failover can give two leaders: let \
-         the user execute pg_control_system, pg_current_wal_lsn and pg_walfile_name, or use a \
-         synchronous standby, and stop the old primary before each promotion"
+        error = refusal.message(),
+        hint = refusal.hint(),
+        "the anchor cannot read the database's timeline, so a failover can give two leaders: \
+         {remedy}, or use a synchronous standby, and stop the old primary before each promotion"
     );
 }
 

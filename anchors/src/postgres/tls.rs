@@ -21,6 +21,8 @@ pub(super) struct Protection {
     check: Check,
     /// Whether neither the address nor a variable sets a mode.
     pub(super) is_default: bool,
+    /// Whether `sslmode` is set, or another driver's parameter makes TLS optional.
+    is_chosen: bool,
 }
 
 impl Protection {
@@ -58,13 +60,21 @@ impl Protection {
         }
         let is_default =
             mode == SslMode::Prefer && !parameters.has("sslmode") && !parameters.has("ssl");
-        Ok(Self { mode, check, is_default })
+        let is_chosen = parameters.has("sslmode") || (mode == SslMode::Prefer && !is_default);
+        Ok(Self { mode, check, is_default, is_chosen })
     }
 
     /// The mode for a server at `ip`. With `prefer`, a host on the way could turn TLS off.
     pub(super) fn mode_for(self, ip: IpAddr) -> SslMode {
         let is_local = ip.to_canonical().is_loopback() || ip.is_unspecified();
         if self.is_default && !is_local { SslMode::Require } else { self.mode }
+    }
+
+    /// Whether a server that is reached over TCP in `mode` may get the password only through SCRAM.
+    /// A chosen mode keeps libpq's meaning, in which the server decides.
+    pub(super) fn needs_scram(self, mode: SslMode) -> bool {
+        let is_verified = mode == SslMode::Require && self.check != Check::Nothing;
+        !self.is_chosen && !is_verified
     }
 
     pub(super) fn allows_plain_text(self, mode: SslMode) -> bool {

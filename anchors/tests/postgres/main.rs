@@ -7,6 +7,7 @@ mod dumps;
 mod failover;
 #[path = "../../conformance/many_changes.rs"]
 mod many_changes;
+mod passwords;
 mod refusals;
 mod slow;
 mod stalls;

@@ -10,10 +10,12 @@ use crate::node::NodeOptions;
 use crate::types::{AnchorUsage, Problem};
 
 const END_WAIT: &str = "If you know that no group runs, `quorate anchor end-wait` ends this wait";
-pub(super) const ONE_PRIMARY: &str = "all replicas to use one primary of the store, because others \
-    use another timeline of it: stop the old primary. If this store is a physical clone for \
-    another environment, stop this replica, and delete the anchor's record there. If such a clone \
-    has reached this service, stop the clone, and restart this replica";
+pub(super) const ONE_PRIMARY: &str = "all replicas to use one primary of the store, because \
+    another timeline of it may have a group: stop the old primary. If the failover was called off, \
+    stop the promoted server for good instead, wait for one permit, and run `quorate anchor \
+    end-wait`. If this store is a physical clone for another environment, stop this replica, and \
+    delete the anchor's record there. If such a clone has reached this service, stop the clone, \
+    and restart this replica";
 
 pub(super) fn of_anchor(
     seen: &Observed<'_>,

@@ -290,7 +290,8 @@ impl fmt::Display for Alarm {
             ),
             Self::StoresDiffer => f.write_str(
                 "replicas use different stores, or two primaries of one, as after a failover: stop \
-                 the old primary",
+                 the old primary. If the failover was called off, stop the promoted server for \
+                 good instead, wait for one permit, and run `quorate anchor end-wait`",
             ),
             Self::StillSolo => f.write_str(
                 "the member runs with `solo` in a group of several voters, and would found a second \

@@ -2,6 +2,7 @@
 
 use crate::acknowledged::{PERMIT, start_replica, stored_group};
 use quorate::Replica;
+use quorate::admin::Alarm;
 use quorate::anchor::AnchorSlot::Record;
 use quorate::anchor::SwapOutcome;
 use quorate_anchors::open;
@@ -226,6 +227,76 @@ async fn a_restart_keeps_the_group_and_a_synchronous_failover_keeps_the_data() {
     assert!(replica.client().get("kept").await.unwrap().is_some());
     drop(replica);
     third.stop().await;
+}
+
+#[needs(postgres)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_failover_that_is_called_off_the_named_command_brings_all_data_back() {
+    let fail_back = async |is_recovered: bool| {
+        let mut old = Postgres::new().await;
+        stored_group(&old.url()).end_wait().await.unwrap();
+        let switch = Switch::to(&old).await;
+        let dir = tempfile::tempdir().unwrap();
+        let replica = start_replica(&switch.url, dir.path(), &free_address()).await;
+        group_of(&replica).await;
+        let mut promoted = old.add_standby().await;
+        if is_recovered {
+            old.stop().await;
+            until_permit_ends(&replica).await;
+        }
+        promoted.promote();
+        switch.move_to(&promoted);
+        let client = replica.client();
+        let last = eventually("a put", async || client.put("on the standby", "").await).await;
+        promoted.stop().await;
+        until_permit_ends(&replica).await;
+        if is_recovered {
+            old.start().await;
+        }
+        switch.move_to(&old);
+
+        let names_step = |alarm: &Alarm| alarm.to_string().contains("quorate anchor end-wait");
+        let alarms = async || client.status().await.map(|status| status.alarms).unwrap_or_default();
+        eventually("the alarm", async || alarms().await.iter().any(names_step)).await;
+        assert!(!replica.health().is_ready, "the promoted server may still have a group");
+        assert!(stored_group(&old.url()).end_wait().await.unwrap());
+        assert!(eventually("a put", async || client.put("back", "").await).await > last);
+        assert!(client.get("on the standby").await.unwrap().is_some());
+        assert!(stored_group(&old.url()).contents().await.unwrap().has_all_writes());
+        drop(replica);
+        old.stop().await;
+    };
+    fail_back(false).await;
+    fail_back(true).await;
+}
+
+#[needs(postgres)]
+#[tokio::test]
+async fn the_warning_about_the_timeline_has_the_servers_error_and_advises_only_a_grant_that_helps()
+{
+    let mut server = Postgres::new().await;
+    server.execute("CREATE USER shop; GRANT CREATE ON DATABASE postgres TO shop");
+    let warning = async |name: &str| {
+        let path = server.dir().join(name);
+        let log =
+            tracing_subscriber::fmt().with_ansi(false).with_writer(File::create(&path).unwrap());
+        let _log = tracing::subscriber::set_default(log.finish());
+        let anchor = open(&crate::tables::url_of(&server, "shop"), name).unwrap();
+        anchor.swap(Record, None, vec![1]).await.unwrap();
+        fs::read_to_string(path).unwrap()
+    };
+    server.execute("REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn FROM PUBLIC");
+    let denied = warning("denied").await;
+    assert!(denied.contains("permission denied") && denied.contains("let the user"), "{denied}");
+    // This is how Aurora refuses.
+    server.execute(
+        "ALTER FUNCTION pg_current_wal_lsn RENAME TO hidden;
+        CREATE FUNCTION public.pg_current_wal_lsn() RETURNS pg_lsn LANGUAGE plpgsql
+            AS $$ BEGIN RAISE 'wal_level must be set to logical' USING ERRCODE = '55000'; END $$",
+    );
+    let refused = warning("refused").await;
+    assert!(refused.contains("wal_level must") && !refused.contains("let the user"), "{refused}");
+    server.stop().await;
 }
 
 #[needs(postgres)]

@@ -18,6 +18,12 @@
 //! Waiting is not enough if the old primary stays writable, because A's group goes on renewing its
 //! permit there. So replicas also tell each other their timelines and permits (rule 17). That helps
 //! only if they reach each other.
+//!
+//! If a failover is called off, replicas that know of timeline 2 read timeline 1 again. No wait
+//! makes that safe: they cannot tell a stopped server from one that they do not reach, and a group
+//! may renew its permit there for ever. So they stay without a group until an operator asserts that
+//! none runs (rule 14). That write has a new nonce, and what a replica knows of other timelines
+//! holds only for one nonce.
 
 use super::{AnchorRules, CLOCK_PART, SeenRecord};
 use crate::anchor::objects::RecordPhase;

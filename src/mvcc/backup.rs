@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Version 2 has [`BackupOrigin::confirmed`] as a `u64` after the name. A backup without that
-//! revision is written as version 1, so that all releases can read it.
+//! revision is written as version 1, so that all releases can read it. A backup with it is *stale*:
+//! the group may have acknowledged writes that it lacks.
 //!
 //! [`BackupReader`] produces a backup from a [`View`]. [`BackupVerifier`] checks one that arrives in pieces of any
 //! size, and trusts nothing in it. The reader passes its own output to a verifier, so that damaged rows are noticed
@@ -69,6 +70,13 @@ pub(crate) struct BackupOrigin {
 impl BackupOrigin {
     pub(crate) fn new(group: u128, name: String) -> Self {
         Self { group, name, confirmed: None }
+    }
+
+    /// For the backup of `info`, which is not stale: the size of its header, and the header that
+    /// makes it stale. All its revisions are confirmed, so a restore gives the same state.
+    pub(crate) fn stale_header(info: &BackupInfo) -> Result<(usize, Bytes), Fault> {
+        let old = Self::new(info.group, info.group_name.clone());
+        Ok((old.header()?.len(), Self { confirmed: Some(info.revision), ..old }.header()?))
     }
 
     pub(super) fn header(&self) -> Result<Bytes, Fault> {
@@ -190,6 +198,11 @@ impl BackupVerifier {
     /// Ends the verification. Returns the description of the backup, or an error if it is incomplete or damaged.
     pub(crate) fn info(self) -> Result<BackupInfo, Fault> {
         self.finish().map(|found| found.info)
+    }
+
+    /// Like [`Self::info`], and also returns whether the backup is stale.
+    pub(crate) fn info_with_staleness(self) -> Result<(BackupInfo, bool), Fault> {
+        self.finish().map(|found| (found.info, found.confirmed.is_some()))
     }
 
     /// Like [`Self::info`], but returns the format level of the state.

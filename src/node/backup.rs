@@ -292,6 +292,38 @@ impl Backup {
         on_a_thread(move |go_on| running_member::inspect(&path, go_on)).await
     }
 
+    /// Like [`inspect`](Self::inspect), and also returns whether the file is *stale*: whether its
+    /// writer has noted that it may lack acknowledged writes. `quorate backup --allow-stale` notes
+    /// that, and so does [`from_folder`](Self::from_folder) if it keeps unconfirmed writes.
+    ///
+    /// # Errors
+    ///
+    /// As for `inspect`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn inspect_with_staleness(path: impl AsRef<Path>) -> Result<(BackupInfo, bool)> {
+        let path = path.as_ref().to_owned();
+        on_a_thread(move |go_on| running_member::examine(&path, go_on)).await
+    }
+
+    /// Copies the backup `from` into another file `to`, and notes there that it is
+    /// [stale](Self::inspect_with_staleness). Both restore to the same state.
+    ///
+    /// # Errors
+    ///
+    /// As for [`inspect`](Self::inspect), and if `to` cannot be written.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, `to` may still be written.
+    pub async fn copy_as_stale(from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
+        let from = from.as_ref().to_owned();
+        let to = to.as_ref().to_owned();
+        on_a_thread(move |go_on| running_member::copy_as_stale(&from, &to, go_on)).await
+    }
+
     /// Restores a backup into the data directory of a founder.
     ///
     /// The directory must not contain data of a member. It is created if it does not exist. Other files in it, such as

@@ -99,9 +99,29 @@ pub(crate) fn check_restored(dir: &Path) -> Result<(), Error> {
 
 /// Verifies a backup and returns its metadata. Blocks, and ends early when `go_on` returns false.
 pub(crate) fn inspect(path: &Path, go_on: &dyn Fn() -> bool) -> Result<BackupInfo, Error> {
+    Ok(examine(path, go_on)?.0)
+}
+
+/// Like [`inspect`], and also returns whether the backup is stale.
+pub(crate) fn examine(path: &Path, go_on: &dyn Fn() -> bool) -> Result<(BackupInfo, bool), Error> {
     let mut verifier = BackupVerifier::new();
     read(open(path)?, path, go_on, |chunk| verifier.inspect(chunk))?;
-    Ok(verifier.info()?)
+    Ok(verifier.info_with_staleness()?)
+}
+
+/// Copies a backup into the file `to`, as a stale one, and syncs that. Blocks.
+pub(crate) fn copy_as_stale(from: &Path, to: &Path, go_on: &dyn Fn() -> bool) -> Result<(), Error> {
+    let (info, is_stale) = examine(from, go_on)?;
+    let (skipped, header) =
+        if is_stale { (0, Bytes::new()) } else { BackupOrigin::stale_header(&info)? };
+    let mut source = open(from)?;
+    let copy = || {
+        source.read_exact(&mut vec![0; skipped])?;
+        let mut target = crate::lmdb::create_file(to)?;
+        io::copy(&mut header.as_ref().chain(source), &mut target)?;
+        target.sync_all()
+    };
+    Ok(copy().map_err(crate::lmdb::cannot("write", to))?)
 }
 
 /// How a restored state differs from its backup.

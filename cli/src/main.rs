@@ -236,7 +236,10 @@ impl Command {
                 Self::Config(args) if args.may_create() => {
                     BackupCopy::to_read_or_empty(unserved, out).await?
                 }
-                _ => BackupCopy::to_read(unserved, out).await?,
+                Self::Get(args) => {
+                    BackupCopy::to_read(unserved, args.is_serializable(), out).await?
+                }
+                _ => BackupCopy::to_read(unserved, false, out).await?,
             };
             let connection = connection.to_copy(client_of(&copy.node, &connection).await?);
             Box::pin(self.dispatch(&connection, out)).await

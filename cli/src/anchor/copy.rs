@@ -1,5 +1,6 @@
 //! A private node with the data of a backup or of an anchor's saved state, to which a command connects as to a group.
 
+use super::doubt::{doubt_about, refusal};
 use crate::connection::{Connection, Unserved};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -47,21 +48,25 @@ impl BackupCopy {
     ) -> Result<Self, Failure> {
         match is_empty(&unserved.group.contents().await?) {
             true => Self::empty().await,
-            false => Self::to_read(unserved, out).await,
+            false => Self::to_read(unserved, false, out).await,
         }
     }
 
-    /// Copies the anchor's saved state, and tells the operator how current that is.
+    /// Copies the anchor's saved state. Fails if it may lack writes, unless the reader `allows_stale`.
     pub(crate) async fn to_read(
         Unserved { group, cause }: &Unserved,
+        allows_stale: bool,
         out: Output,
     ) -> Result<Self, Failure> {
         let contents = group.contents().await?;
         let data = require_data(group, &contents)?;
-        let doubt =
-            if contents.has_all_writes() { "" } else { ", which may lack the latest writes" };
-        out.note(format!("{cause}: the command reads the anchor's saved state{doubt}"));
-        contents.fault.iter().for_each(|fault| out.note(format!("warning: {fault}")));
+        out.note(format!("{cause}: the command reads the anchor's saved state"));
+        if let Some(doubt) = doubt_about(&contents) {
+            if !allows_stale {
+                return Err(refusal(&doubt));
+            }
+            out.note(format!("warning: it may lack acknowledged writes, because {doubt}"));
+        }
         Self::of_bytes(data).await
     }
 }

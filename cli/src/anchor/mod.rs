@@ -5,10 +5,12 @@
 //! |---|---|
 //! | [`locate`] | finds the running members |
 //! | [`copy`] | serves reads from a copy of the saved state |
+//! | [`doubt`] | checks that the saved state has all acknowledged writes |
 //! | [`replace`] | changes the data while no member serves |
 //! | [`wait`] | says for how long replicas wait for a permit |
 
 pub(crate) mod copy;
+pub(crate) mod doubt;
 pub(crate) mod locate;
 pub(crate) mod replace;
 pub(crate) mod wait;
@@ -128,6 +130,7 @@ async fn show(group: &StoredGroup, out: Output) -> Result<(), Failure> {
             "lost": lost,
             "backup": backup.map(|it| json!({ "revision": it.revision, "keys": it.keys, "bytes": it.bytes })),
             "usage": usage.as_ref().map(usage_json),
+            "is_current": contents.has_all_writes(),
             "fault": contents.fault,
         }))?;
     } else {
@@ -147,6 +150,9 @@ async fn show(group: &StoredGroup, out: Output) -> Result<(), Failure> {
         table.row(["content", content.as_deref().unwrap_or("missing or damaged")]);
         table.row(["room", &or_dash(usage)]);
         table.print(out)?;
+    }
+    if let (Some(_), None, Some(doubt)) = (backup, &contents.fault, doubt::doubt_about(&contents)) {
+        out.note(format!("warning: the saved state may lack acknowledged writes, because {doubt}"));
     }
     contents.fault.map_or(Ok(()), |fault| {
         Err(Failure::new(Exit::Degraded, fault.trim_end_matches(": see `quorate anchor show`")))

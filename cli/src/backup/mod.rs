@@ -7,6 +7,7 @@ mod encrypted;
 mod pipe;
 
 use crate::anchor::copy::{self, BackupCopy};
+use crate::anchor::doubt::doubt_about;
 use crate::anchor::locate::{anchor_of_member, required_group};
 use crate::anchor::replace::{self, ReplacingAll, RestoreSource};
 use crate::connection::{Connection, Unserved};
@@ -81,7 +82,7 @@ pub(crate) struct Recover {
 
 pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Result<(), Failure> {
     let is_piped = args.file == Path::new("-");
-    let draft = if is_piped {
+    let mut draft = if is_piped {
         pipe::check_output(out)?;
         // The reader of the pipe gets no byte before the backup is verified.
         Draft::create_in(&std::env::temp_dir())?
@@ -89,7 +90,7 @@ pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Re
         check_target(&args.file, args.force, "choose another name, or add --force to replace it")?;
         Draft::create_in(directory_of(&args.file))?
     };
-    let (info, doubt) = match connection.unserved() {
+    let (mut info, doubt) = match connection.unserved() {
         Some(Unserved { group, cause }) => {
             out.note(format!("{cause}: the command reads the anchor's saved state"));
             let contents = group.contents().await?;
@@ -100,6 +101,10 @@ pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Re
     };
     if let Some(doubt) = &doubt {
         args.check_stale(doubt)?;
+        let stale = Draft::create_in(directory_of(draft.path()))?;
+        Backup::copy_as_stale(draft.path(), stale.path()).await?;
+        info = Backup::inspect(stale.path()).await?;
+        draft = stale;
         out.note(format!("warning: the backup may lack acknowledged writes, because {doubt}"));
     }
     if is_piped {
@@ -185,19 +190,6 @@ async fn fill_from_anchor(
     Ok(Backup::inspect(draft.path()).await?)
 }
 
-/// Why the anchor's saved state may lack acknowledged writes, if it may.
-fn doubt_about(contents: &AnchorContents) -> Option<String> {
-    if contents.has_all_writes() {
-        return None;
-    }
-    let has_group = contents.record.as_ref().is_some_and(|record| record.group.is_some());
-    Some(match &contents.fault {
-        Some(fault) => fault.clone(),
-        None if has_group => "the group has the formats of 0.1, and has not ended in order".into(),
-        None => "the anchor has lost its record".into(),
-    })
-}
-
 pub(crate) async fn inspect(
     args: Inspect,
     connection: &Connection,
@@ -207,12 +199,18 @@ pub(crate) async fn inspect(
     let spinner = progress::spinner("verifying");
     let name = args.file.display();
     let file = received.as_deref().unwrap_or(&args.file);
-    let info = until_interrupted(async { Ok(Backup::inspect(file).await) }).await?;
-    let info =
-        info.map_err(|error| Failure::from(error).context(format!("cannot verify {name}")))?;
+    let found = until_interrupted(async { Ok(Backup::inspect_with_staleness(file).await) }).await?;
+    let (info, is_stale) =
+        found.map_err(|error| Failure::from(error).context(format!("cannot verify {name}")))?;
     drop(spinner);
     out.note(format!("the backup {name} is intact"));
-    if out.is_json() { out.json(&info_json(&info)) } else { info_table(&info).print(out) }
+    let mut value = info_json(&info);
+    value["is_stale"] = is_stale.into();
+    let mut table = info_table(&info);
+    if is_stale {
+        table.row(["stale", "yes: when it was written, it may have lacked acknowledged writes"]);
+    }
+    if out.is_json() { out.json(&value) } else { table.print(out) }
 }
 
 pub(crate) async fn restore(

@@ -99,6 +99,7 @@ async fn commands_reach_the_data_of_a_running_a_killed_and_a_stopped_service() {
     drop(replica);
     assert_eq!(service.run("config get mode").exits(0, "the anchor's saved state").stdout, "2");
     assert_eq!(service.run("backup killed --json").ok().json()["is_current"], true);
+    assert_eq!(service.run("inspect killed --json").ok().json()["is_stale"], false);
     service.run("put mode 3").exits(4, "without members");
     service.run("config rollback mode 7").exits(3, "no value of revision 7");
     service.run("config set mood 3").exits(13, "give --create");
@@ -139,13 +140,17 @@ async fn a_backup_from_the_anchor_of_0_1_needs_an_orderly_end_and_each_one_needs
     let replica = start_held();
     service.run("config set mode 2").ok();
     drop(replica);
-    service.run("config get mode").exits(0, "may lack the latest");
+    service.run("config get mode").exits(4, "has not ended in order");
     service.run("backup file --force").exits(4, "has not ended in order");
     assert_eq!(std::fs::read(service.dir.path().join("file")).unwrap(), good);
 
     stop(service.start());
     service.store.execute("DELETE FROM quorate_anchor WHERE slot = 'record'");
-    service.run("backup other").exits(4, "has lost its record");
+    for words in ["backup other", "config get mode", "export"] {
+        service.run(words).exits(4, "has lost its record");
+    }
+    let shown = service.run("anchor show --json").exits(0, "has lost its record");
+    assert_eq!(shown.json()["is_current"], false);
     service.store.stop().await;
 }
 
@@ -189,8 +194,14 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     run(&mut service.serve()).exits(2, "quorate anchor accept-loss").exits(2, "('shop', 'backup')");
     service.run("anchor show").exits(7, "lacks saved writes");
     as_root("config set mode 3").exits(6, "accept-loss");
-    as_root("backup file").exits(4, "lacks saved writes");
+    for words in ["backup file", "get mode", "config get mode", "config history mode", "export"] {
+        assert_eq!(as_root(words).exits(4, "lacks saved writes").stdout, "");
+    }
+    assert_eq!(as_root("get mode --serializable").exits(0, "may lack").stdout.trim(), "1");
     assert_eq!(as_root("backup file --allow-stale --json").ok().json()["is_current"], false);
+    assert_eq!(service.run("inspect file --json").ok().json()["is_stale"], true);
+    assert!(service.run("inspect file").ok().stdout.contains("stale"));
+    service.run("restore file restored").ok();
     service.run("anchor accept-loss").exits(6, "log in");
     as_root("anchor accept-loss").exits(0, "old saved state is in");
     assert_eq!(as_root("config get mode").ok().stdout, "1");

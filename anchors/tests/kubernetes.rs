@@ -4,12 +4,14 @@
 
 #![cfg(target_os = "linux")]
 
+use quorate::admin::StoredGroup;
 use quorate::anchor::Anchor;
 use quorate::anchor::AnchorSlot::{Backup, Record};
 use quorate::anchor::SwapOutcome;
-use quorate_test_kit::{free_port, needs};
-use serde_json::json;
-use std::collections::VecDeque;
+use quorate::{Autopilot, Node, Replica};
+use quorate_test_kit::{SECRET, eventually, free_address, free_port, needs};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
@@ -69,6 +71,38 @@ struct Script {
     /// The status and the headers of the next answers. All later requests get a Lease.
     refusals: VecDeque<&'static str>,
     requests: usize,
+    /// If set, the server keeps these objects by their paths, and ignores the other fields.
+    objects: Option<BTreeMap<String, Value>>,
+}
+
+/// Reads, creates or updates an object as the API server does. `version` is new.
+fn serve(
+    objects: &mut BTreeMap<String, Value>,
+    request: &str,
+    body: &[u8],
+    version: usize,
+) -> (&'static str, Value) {
+    let [method, target, _] = Vec::from_iter(request.split(' '))[..] else { panic!("{request}") };
+    let missing = ("404 NotFound", json!({ "reason": "NotFound" }));
+    if method == "GET" {
+        return objects.get(target).map_or(missing, |object| ("200 OK", object.clone()));
+    }
+    let mut object: Value = serde_json::from_slice(body).unwrap();
+    let metadata = &mut object["metadata"];
+    let path = match method {
+        "POST" => format!("{target}/{}", metadata["name"].as_str().unwrap()),
+        _ => target.to_owned(),
+    };
+    let old = objects.get(&path).map_or(&Value::Null, |old| &old["metadata"]["resourceVersion"]);
+    if *old != metadata["resourceVersion"] {
+        return ("409 Conflict", json!({ "reason": "Conflict" }));
+    }
+    metadata["uid"] = "a".into();
+    metadata["resourceVersion"] = version.to_string().into();
+    if !target.contains("dryRun") {
+        objects.insert(path, object.clone());
+    }
+    ("200 OK", object)
 }
 
 impl ApiServer {
@@ -92,6 +126,8 @@ impl ApiServer {
 
     fn answer(&self, stream: StreamOwned<ServerConnection, TcpStream>) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
+        let mut request = String::new();
+        stream.read_line(&mut request)?;
         let mut length = 0;
         for line in stream.by_ref().lines() {
             match line?.split_once(' ') {
@@ -100,9 +136,15 @@ impl ApiServer {
                 None => break,
             }
         }
-        stream.read_exact(&mut vec![0; length])?;
+        let mut content = vec![0; length];
+        stream.read_exact(&mut content)?;
         let mut script = self.0.lock().unwrap();
         script.requests += 1;
+        let version = script.requests;
+        if let Some(objects) = &mut script.objects {
+            let (head, body) = serve(objects, &request, &content, version);
+            return respond(stream.get_mut(), head, &body.to_string());
+        }
         let head = script.refusals.pop_front().unwrap_or("200 OK");
         let annotations = json!({ "quorate-record": record(1) });
         let metadata = json!({ "uid": "a", "resourceVersion": "1", "annotations": annotations });
@@ -112,9 +154,16 @@ impl ApiServer {
             "403" => json!({ "message": r#"User "billing" cannot patch"# }).to_string(),
             _ => json!({ "reason": &head[4..], "message": head }).to_string(),
         };
-        let headers = format!("Connection: close\r\nContent-Length: {}", body.len());
-        write!(stream.get_mut(), "HTTP/1.1 {head}\r\n{headers}\r\n\r\n{body}")?;
-        stream.get_mut().flush()
+        respond(stream.get_mut(), head, &body)
+    }
+
+    /// Copies the objects of one `kind` from the namespace `shop`, as a backup tool does.
+    fn copy(&self, kind: &str, namespace: &str) {
+        let mut script = self.0.lock().unwrap();
+        let objects = script.objects.as_mut().unwrap();
+        let (path, object) =
+            objects.iter().find(|(path, _)| path.contains(&format!("/shop/{kind}/"))).unwrap();
+        objects.insert(path.replace("/shop/", &format!("/{namespace}/")), object.clone());
     }
 
     fn refuse(&self, head: &'static str, times: usize) {
@@ -124,6 +173,58 @@ impl ApiServer {
     fn take_requests(&self) -> usize {
         std::mem::take(&mut self.0.lock().unwrap().requests)
     }
+}
+
+fn respond(stream: &mut impl Write, head: &str, body: &str) -> io::Result<()> {
+    let headers = format!("Connection: close\r\nContent-Length: {}", body.len());
+    stream.write_all(format!("HTTP/1.1 {head}\r\n{headers}\r\n\r\n{body}").as_bytes())?;
+    stream.flush()
+}
+
+/// The steps of "Restore a namespace" in `docs/stores.md`, with the calls that the commands make.
+#[needs(mount_namespaces, openssl)]
+#[tokio::test]
+async fn a_restored_namespace_whose_secret_is_older_than_its_lease_starts_after_accept_loss() {
+    let Some(server) = enter_pod() else { return };
+    server.0.lock().unwrap().objects = Some(BTreeMap::new());
+    let dir = tempfile::tempdir().unwrap();
+    let permit = Duration::from_secs(6);
+    let anchor_in = |namespace: &str| {
+        quorate_anchors::open(&format!("kubernetes:{namespace}/billing"), "billing").unwrap()
+    };
+    let start = async |namespace: &str, pod: &str| {
+        let autopilot = Autopilot::anchor(anchor_in(namespace)).permit(permit).anchor_key(SECRET);
+        let node = Node::builder(dir.path().join(pod)).listen(&*free_address());
+        node.group_name("billing").autopilot(autopilot).await
+    };
+    let value = async |replica: Replica| {
+        let client = replica.client();
+        eventually("a read", async || client.get("key").await).await.unwrap().value
+    };
+    let live = start("shop", "live").await.unwrap();
+    let client = live.client();
+    eventually("a put", async || client.put("key", "1").await).await;
+    server.copy("leases", "complete");
+    server.copy("secrets", "complete");
+    server.copy("secrets", "torn");
+    eventually("a put", async || client.put("key", "2").await).await;
+    server.copy("leases", "torn");
+    drop(live);
+
+    let [complete, torn] = ["complete", "torn"]
+        .map(|namespace| StoredGroup::new(anchor_in(namespace), "billing").key(SECRET).unwrap());
+    assert_eq!(complete.contents().await.unwrap().fault, None);
+    let (started, refused) = tokio::join!(start("complete", "first"), start("torn", "second"));
+    assert_eq!(value(started.unwrap()).await, "1");
+    let refusal = refused.unwrap_err().to_string();
+    assert!(refusal.contains("quorate anchor accept-loss"), "{refusal}");
+    assert!(torn.contents().await.unwrap().fault.is_some());
+
+    let takeover = torn.take_over(false).await.unwrap();
+    let file = dir.path().join("kept");
+    std::fs::write(&file, takeover.contents().bytes.as_ref().unwrap()).unwrap();
+    takeover.draft(Some(&file), &dir.path().join("draft")).await.unwrap().commit().await.unwrap();
+    assert_eq!(value(start("torn", "third").await.unwrap()).await, "1");
 }
 
 #[needs(mount_namespaces, openssl)]

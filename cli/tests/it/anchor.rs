@@ -146,7 +146,7 @@ async fn a_backup_from_the_anchor_of_0_1_needs_an_orderly_end_and_each_one_needs
 
     stop(service.start());
     service.store.execute("DELETE FROM quorate_anchor WHERE slot = 'record'");
-    for words in ["backup other", "config get mode", "export"] {
+    for words in ["backup other", "config get mode", "export m"] {
         service.run(words).exits(4, "has lost its record");
     }
     let shown = service.run("anchor show --json").exits(0, "has lost its record");
@@ -194,10 +194,11 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     run(&mut service.serve()).exits(2, "quorate anchor accept-loss").exits(2, "('shop', 'backup')");
     service.run("anchor show").exits(7, "lacks saved writes");
     as_root("config set mode 3").exits(6, "accept-loss");
-    for words in ["backup file", "get mode", "config get mode", "config history mode", "export"] {
+    for words in ["backup file", "get mode", "config get mode", "config history mode", "export m"] {
         assert_eq!(as_root(words).exits(4, "lacks saved writes").stdout, "");
     }
-    assert_eq!(as_root("get mode --serializable").exits(0, "may lack").stdout.trim(), "1");
+    let stale = as_root("get mode --serializable").exits(0, "may lack").stdout;
+    assert!(stale.trim_end().ends_with(" 1"), "{stale}");
     assert_eq!(as_root("backup file --allow-stale --json").ok().json()["is_current"], false);
     assert_eq!(service.run("inspect file --json").ok().json()["is_stale"], true);
     assert!(service.run("inspect file").ok().stdout.contains("stale"));

@@ -243,14 +243,14 @@ async fn old_changes_are_rewritten_once_and_an_idle_saved_state_is_only_read() {
     let anchor = MemoryAnchor::with_changes(1 << 20);
     let group = start(1, &anchor).await.unwrap();
     group.run_for(SECOND * 6).await;
-    group.on(0, async |client| client.put("old", vec![7; 400_000]).await).await.unwrap();
-    assert!(!has(&anchor, "old"));
+    group.on(0, async |client| client.put("aged", vec![7; 300_000]).await).await.unwrap();
+    assert!(!has(&anchor, "aged"));
     group.run_for(SECOND * 620).await;
-    assert!(has(&anchor, "old"));
+    assert!(has(&anchor, "aged"));
     let saved_state = anchor.get(Backup);
     let before = anchor.bytes_read();
     group.run_for(SECOND * 620).await;
-    assert_eq!((anchor.bytes_read() - before) / 400_000, 1);
+    assert_eq!((anchor.bytes_read() - before) / 300_000, 1);
     assert!(anchor.get(Backup) == saved_state && alarms(&group).await.is_empty());
 }
 

@@ -315,7 +315,10 @@ impl<'a> Saver<'a> {
         let Some(changes) = self.appended else { return false };
         let room = self.anchor.changes_bytes_max;
         let is_full = changes.bytes >= room - room / SPARE_PART;
-        let is_old = changes.since.elapsed() >= TRUSTED_FOR;
+        // A rewrite can leave a change that has only the position. With locks alone, each rewrite
+        // would otherwise cause the next.
+        let is_old =
+            changes.since.elapsed() >= TRUSTED_FOR && self.leader.needed_position() > self.written;
         self.rewrite.is_none() && changes.count > 0 && (is_full || is_old)
     }
 

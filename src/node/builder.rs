@@ -429,6 +429,8 @@ impl NodeBuilder {
     ///
     /// Its writes are as durable as those of a larger group, but it is not available while its host is down. It needs
     /// [`listen`](Self::listen) only for remote clients, and for other nodes that [`join`](Self::join) it.
+    /// Those stay learners until this node is restarted with `join` in place of `solo`. Otherwise it would found a
+    /// second group after a loss of its directory.
     ///
     /// # Errors
     ///

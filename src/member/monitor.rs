@@ -14,6 +14,7 @@
 use super::context::MemberContext;
 use super::elections::hand_over::StallGuard;
 use super::local_member::LocalMember;
+use super::membership::solo::is_still_solo;
 use super::space::log_limits::DiskSpeed;
 use crate::logging::LoggedCondition;
 use crate::raft::log::LogStore;
@@ -218,7 +219,10 @@ impl Monitor {
             let raised = now.iter().filter(|other| other.name() == alarm.name()).count();
             metrics.labelled(Labelled::Alarms { name: alarm.name(), raised });
         }
-        // Log only the quota alarm here. The other alarms are logged by the code that detects their conditions.
+        // Log only these two alarms here. The others are logged by the code that detects their conditions.
+        if now.contains(&Alarm::StillSolo) && !before.contains(&Alarm::StillSolo) {
+            tracing::warn!(node = context.identity.node, "{}", Alarm::StillSolo);
+        }
         if !now.iter().any(|alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. })) {
             self.nearly_full.ends();
         } else if self.nearly_full.holds().is_some() {
@@ -240,6 +244,7 @@ impl Monitor {
                     && context.leader.changed_at().elapsed() > PROTECTING_TIME,
             ),
             (Alarm::WeakSecret, context.security.secret_weakness().is_some()),
+            (Alarm::StillSolo, is_still_solo(context)),
             (Alarm::NoSpace, context.space.is_short_of_room()),
             (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
             (Alarm::DiskNearlyFull, context.space.is_disk_short()),

@@ -15,6 +15,7 @@ mod disk;
 mod failed_start;
 mod first_founding;
 mod group;
+mod growing;
 mod ip_versions;
 mod kit;
 mod leftovers;

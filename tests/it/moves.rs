@@ -1,4 +1,4 @@
-//! Members that come back at other addresses, a `solo` group that grows, and revisions that begin at the clock.
+//! Members that come back at other addresses, and revisions that begin at the clock.
 
 use crate::kit::{HEARTBEAT, PATIENCE, addresses, damage, free_address};
 use futures::future::try_join_all;
@@ -62,29 +62,6 @@ async fn a_copy_of_a_running_members_directory_is_refused() {
     assert!(matches!(error.reason(), Reason::BadMembers { .. }), "{error}");
     assert!(error.to_string().contains("is a copy"), "{error}");
     original.client().put("still", "a member").await.unwrap();
-}
-
-#[tokio::test]
-async fn a_solo_group_grows_and_its_first_member_still_starts_with_solo() {
-    let (dir, list) = (tempfile::tempdir().unwrap(), addresses(2));
-    let alone = Node::builder(dir.path().join("0")).heartbeat(HEARTBEAT);
-    let first = alone.clone().solo().await.unwrap();
-    first.client().put("old", "value").await.unwrap();
-    first.shutdown().await.unwrap();
-
-    let error = builder(dir.path(), 0, &list[0]).form(list.clone()).await.unwrap_err();
-    assert!(error.to_string().contains("add members with join()"), "{error}");
-    let first = builder(dir.path(), 0, &list[0]).solo().await.unwrap();
-    let second = builder(dir.path(), 1, &list[1]).join([&list[0]]).await.unwrap();
-    second.ready().await.unwrap();
-    second.client().promote_member(second.id()).await.unwrap();
-    assert!(second.client().get("old").await.unwrap().is_some());
-    first.shutdown().await.unwrap();
-
-    let error = alone.solo().await.unwrap_err();
-    assert!(error.to_string().contains("listen()"), "{error}");
-    let first = builder(dir.path(), 0, &list[0]).solo().await.unwrap();
-    first.client().put("new", "value").await.unwrap();
 }
 
 #[tokio::test]

@@ -105,6 +105,7 @@ pub(crate) struct Founders {
     first_revision: FirstRevision,
     /// Why this founder's options may found no group without data.
     pub(crate) refusal: Option<Error>,
+    is_solo: bool,
 }
 
 impl Founders {
@@ -139,14 +140,21 @@ impl Founders {
     }
 
     fn with(name: &str, addresses: Vec<String>, own: String) -> Self {
-        let first_revision = FirstRevision::OfState;
-        let name = name.to_owned();
-        Self { name, addresses, own, base: None, restored: None, first_revision, refusal: None }
+        Self {
+            name: name.to_owned(),
+            addresses,
+            own,
+            base: None,
+            restored: None,
+            first_revision: FirstRevision::OfState,
+            refusal: None,
+            is_solo: false,
+        }
     }
 
     /// The list for a group of one that was started with `solo`. Its only founder has an empty address.
     pub(crate) fn alone(name: &str) -> Self {
-        Self::with(name, vec![String::new()], String::new())
+        Self { is_solo: true, ..Self::with(name, vec![String::new()], String::new()) }
     }
 
     /// The founders of an existing group, from its founding record.
@@ -341,6 +349,12 @@ impl BootstrapState {
     /// Whether the group began with a restored backup or at a later revision than 1, so that its log does not contain its whole state.
     pub(crate) fn began_restored(&self) -> bool {
         self.founding().is_some_and(|founding| founding.base.is_some())
+    }
+
+    /// Whether this process was started with `solo`. On an empty directory it would found a group
+    /// without asking anyone.
+    pub(crate) fn runs_solo(&self) -> bool {
+        self.founders.is_solo
     }
 
     /// Whether this member joined after the group was founded.

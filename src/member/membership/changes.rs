@@ -22,7 +22,7 @@
 //! Among fixed members, a learner that never catches up stays until a client removes it, and does not affect any quorum.
 //! If it does not answer, the leader logs that, and `Client::members` shows it.
 
-use super::reachable;
+use super::{reachable, solo};
 use crate::api::level::{Level, Levels};
 use crate::api::{Join, MembershipChange, Response, address};
 use crate::codec;
@@ -256,6 +256,7 @@ pub(crate) fn change(
             Plan::Forget(node) => ChangeMembers::RemoveNodes([node].into()),
             Plan::Vote { voters, new } => {
                 if let Some(new) = new {
+                    solo::check_none(local, settled.membership()).await?;
                     check_caught_up(local, new)?;
                 }
                 check_quorum(local, &voters).await?;

@@ -117,6 +117,11 @@ pub(crate) async fn autopilot(client: &Client) -> Option<AutopilotStatus> {
     timeout(ANSWER_TIMEOUT, client.admin().autopilot_status()).await.ok()?.ok()?
 }
 
+/// Whether the group says that its members are fixed. Without an answer that is not known.
+pub(crate) async fn has_fixed_members(client: &Client) -> bool {
+    matches!(timeout(ANSWER_TIMEOUT, client.admin().autopilot_status()).await, Ok(Ok(None)))
+}
+
 pub(crate) async fn anchor(client: &Client) -> Option<quorate::admin::AnchorStatus> {
     timeout(ANSWER_TIMEOUT, client.anchor_status()).await.ok()?.ok()?
 }

@@ -52,6 +52,14 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
+    pub(crate) fn of_fixed_members(
+        voters: BTreeSet<NodeId>,
+        learners: BTreeSet<NodeId>,
+        silent: BTreeSet<NodeId>,
+    ) -> Self {
+        Self { voters, learners, silent, is_managed: false }
+    }
+
     /// `None` if the request for the members fails.
     pub(crate) async fn current(client: &Client, connection: &Connection) -> Option<Self> {
         Some(Self::probe(&client.members().await.ok()?, client, connection).await)
@@ -153,7 +161,7 @@ impl Roster {
         self.voters.difference(&self.silent).count().saturating_sub(self.voters.len() / 2 + 1)
     }
 
-    fn silent_voter(&self) -> Option<NodeId> {
+    pub(crate) fn silent_voter(&self) -> Option<NodeId> {
         self.voters.intersection(&self.silent).next().copied()
     }
 
@@ -178,7 +186,7 @@ impl Roster {
     }
 
     /// The next step towards a group that survives one more failure.
-    fn remedy(&self) -> String {
+    pub(crate) fn remedy(&self) -> String {
         let Some(lost) = self.silent_voter() else {
             return match self.answering_learner() {
                 Some(new) => format!("To add a voter, run `quorate promote {new}`"),

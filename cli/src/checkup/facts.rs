@@ -29,6 +29,8 @@ pub(crate) struct Facts {
     /// Whether all answers say that the group has no anchor. It is asked only after a failed read.
     pub(crate) lacks_anchor: bool,
     pub(crate) wait: Option<PermitWait>,
+    /// Whether the group has said that only an operator changes its members.
+    pub(crate) is_fixed: bool,
     /// These two are `None` without the permission `monitor`, and for fixed members.
     pub(crate) autopilot: Option<AutopilotStatus>,
     pub(crate) anchor: Option<AnchorStatus>,
@@ -83,7 +85,7 @@ impl Facts {
             // A replica that is only a client has an address too.
             return self.autopilot.as_ref().is_some_and(|plan| plan.clients == 0);
         }
-        there.all(|member| member.status.is_err() && !member.is_heard_within(LOST_AFTER))
+        there.all(MemberFacts::is_lost)
     }
 }
 
@@ -91,6 +93,10 @@ impl MemberFacts {
     pub(crate) fn is_ready(&self) -> bool {
         let is_ready = |status: &Status| status.health.as_ref().is_none_or(|own| own.is_ready);
         self.status.as_ref().is_ok_and(is_ready)
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.status.is_err() && !self.is_heard_within(LOST_AFTER)
     }
 
     /// Whether the Raft leader has had an answer of the member within `time`.

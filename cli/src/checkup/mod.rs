@@ -101,11 +101,12 @@ async fn gather(survey: &Survey, patience: Duration, scope: Scope<'_>) -> Facts 
     };
     let listed = client.members().timeout(ANSWER_TIMEOUT).into_future();
     let young = join_all(survey.answers().map(is_young_and_unready));
-    let (work, uses, listed, young, autopilot, anchor) = tokio::join!(
+    let (work, uses, listed, young, is_fixed, autopilot, anchor) = tokio::join!(
         work,
         uses,
         listed,
         young,
+        replicas::has_fixed_members(client),
         replicas::autopilot(client),
         replicas::anchor(client)
     );
@@ -115,7 +116,7 @@ async fn gather(survey: &Survey, patience: Duration, scope: Scope<'_>) -> Facts 
         let mut answers = survey.answers().zip(&young);
         member.is_young = answers.any(|(answer, young)| *young && answer.status.id == member.id);
     }
-    Facts { work, uses, autopilot, anchor, ..facts }
+    Facts { work, uses, is_fixed, autopilot, anchor, ..facts }
 }
 
 async fn with_second_try<T>(

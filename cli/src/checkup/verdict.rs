@@ -5,7 +5,7 @@ use super::finding::Finding;
 use crate::failure::{Failure, is_denial};
 use crate::output::counted;
 use crate::replicas::MAJORITY_LOST;
-use crate::resilience::{WITHOUT_ANCHOR, WITHOUT_MAJORITY};
+use crate::resilience::{Roster, WITHOUT_ANCHOR, WITHOUT_MAJORITY};
 use crate::ui::text;
 use crate::work::view::WorkView;
 use quorate::admin::{Alarm, Status};
@@ -69,6 +69,9 @@ impl Verdict {
         }
         verdict.judge_reports(facts);
         verdict.judge_members(facts, serves);
+        if serves && facts.is_fixed {
+            verdict.judge_fixed_voters(facts);
+        }
         verdict.findings.sort_by_key(|finding| !finding.is_urgent);
         if !serves {
             verdict.health = Health::Unavailable;
@@ -138,6 +141,26 @@ impl Verdict {
                  `quorate role grant ROLE monitor`"
             ));
         }
+    }
+
+    /// Names the step that fixed members wait for. Replicas take it by themselves.
+    fn judge_fixed_voters(&mut self, facts: &Facts) {
+        let ids = |counts: fn(&MemberFacts) -> bool| -> BTreeSet<NodeId> {
+            facts.members.iter().filter(|member| counts(member)).map(|member| member.id).collect()
+        };
+        let voters = ids(|member| member.is_voter);
+        let has_two_voters = voters.len() == 2;
+        let learners = ids(|member| !member.is_voter);
+        let roster = Roster::of_fixed_members(voters, learners, ids(MemberFacts::is_lost));
+        let step = roster.remedy();
+        if has_two_voters {
+            let text = format!("the group has two voters, and stops if either fails. {step}");
+            return self.find(false, text);
+        }
+        let Some(learner) = roster.answering_learner() else { return };
+        let text = format!("member {learner} is a learner, and has no vote. {step}");
+        // Beside working voters, a learner may be meant to stay one, and only to serve clients.
+        if roster.silent_voter().is_some() { self.find(false, text) } else { self.notes.push(text) }
     }
 
     fn judge_members(&mut self, facts: &Facts, serves: bool) {
@@ -329,6 +352,22 @@ pub(crate) mod tests {
         let minority = Facts { failed_read: no_read.clone(), ..group("Vvv") };
         check(&minority, Health::Unavailable, "1 of 3 voters answers, and a write needs 2");
         check(&Facts { failed_read: no_read, ..group("VVv") }, Health::Unavailable, "no leader");
+    }
+
+    #[test]
+    fn fixed_members_get_the_step_that_they_wait_for() {
+        let fixed = |members| Facts { is_fixed: true, ..group(members) };
+        check(&fixed("VV"), Health::Degraded, "an empty directory and `join`");
+        check(&fixed("VVL"), Health::Degraded, "`quorate promote 3`");
+        let replacing = Verdict::of(&fixed("VVvL"));
+        assert!(replacing.texts()[1].contains("`quorate replace 3 --with 4`"), "{replacing:?}");
+        for (members, step) in [("VL", "`quorate promote 2`"), ("VVVL", "`quorate promote 4`")] {
+            let verdict = Verdict::of(&fixed(members));
+            assert!(verdict.health == Health::Healthy && verdict.notes[0].contains(step));
+        }
+        for facts in [fixed("V"), fixed("VVV"), replicas("VV")] {
+            check(&facts, Health::Healthy, "");
+        }
     }
 
     #[test]

@@ -114,6 +114,19 @@ fn lost_member_is_replaced_at_its_own_address() {
 }
 
 #[test]
+fn two_voters_are_degraded_and_the_step_that_health_names_ends_that() {
+    let mut group = Group::start(2);
+    group.run(&["health"]).exits(7, "");
+    assert!(group.run(&["health"]).stdout.contains("two voters"));
+    let learner = group.join();
+    let learner = group.members[learner].id.to_string();
+    let step = format!("`quorate promote {learner}`");
+    wait_for("the step", || group.run(&["health"]).stdout.contains(&step));
+    group.run(&["promote", &learner]).ok();
+    wait_for_health(&group, 0);
+}
+
+#[test]
 fn promote_waits_for_a_learner_and_remove_keeps_the_last_voter() {
     let mut group = Group::start(1);
     let at = group.join();

@@ -4,6 +4,7 @@
 //! requested name is always a whole backup.
 
 mod encrypted;
+mod earlier;
 mod pipe;
 
 use crate::anchor::copy::{self, BackupCopy};
@@ -30,7 +31,7 @@ use tempfile::NamedTempFile;
 pub(crate) struct Save {
     /// The file to write; - is the standard output
     file: PathBuf,
-    /// Replace the file if it exists
+    /// Replace the file if it is an earlier backup of this group, and otherwise rename it
     #[arg(long)]
     force: bool,
     /// Accept a backup that may lack acknowledged writes, as without a majority. Such a one replaces no file
@@ -113,6 +114,9 @@ pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Re
         return Ok(());
     }
     let name = args.file.display();
+    if args.force {
+        earlier::keep_unless_continued(&args.file, &info, out).await?;
+    }
     draft.persist(&args.file, args.force)?;
     out.note(format!("the backup is verified, and written to {name}"));
     let mut value = info_json(&info);

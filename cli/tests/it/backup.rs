@@ -61,6 +61,30 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
 }
 
 #[test]
+fn force_renames_a_file_that_is_no_earlier_backup_of_the_group() {
+    let [old, new] = [1, 1].map(Group::start);
+    let (dir, file) = (old.path("backups"), old.path("backups/Mon.backup"));
+    fs::create_dir(&dir).unwrap();
+    old.run(&["put", "a", "1"]).ok();
+    let group = old.run(&["backup", &file, "--json"]).ok().json()["group"].clone();
+    let (bytes, kept) = (fs::read(&file).unwrap(), format!("{file}.{}", group.as_str().unwrap()));
+
+    new.run(&["backup", &file, "--force"]).exits(0, &format!("is kept as {kept}"));
+    new.run(&["backup", &file, "--force"]).ok();
+    assert_eq!(names_in(&dir).len(), 2);
+    assert_eq!(run(&mut quorate(&["inspect", &file, "--json"])).ok().json()["keys"], 0);
+
+    for (content, name) in
+        [(&bytes[..], format!("{kept}.2")), (&bytes[..99], format!("{file}.unknown"))]
+    {
+        fs::write(&file, content).unwrap();
+        new.run(&["backup", &file, "--force"]).ok();
+        assert_eq!(fs::read(name).unwrap(), content);
+    }
+    assert_eq!(fs::read(&kept).unwrap(), bytes);
+}
+
+#[test]
 fn each_restore_of_one_backup_goes_on_above_the_one_before_and_warns_of_nothing() {
     let first = Group::start(1);
     let file = first.path("state");

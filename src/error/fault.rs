@@ -60,6 +60,11 @@ impl Fault {
         Self::new(Error::new(reason))
     }
 
+    /// Replaces the text of the reason.
+    pub(crate) fn worded(self, text: String) -> Self {
+        Self { error: self.error.worded(text), ..self }
+    }
+
     pub(crate) fn assertion(detail: impl Into<String>) -> Self {
         Self::from_reason(Reason::AssertionFailed { detail: detail.into() })
     }

@@ -5,13 +5,17 @@
 //! - the parent unlocks the file explicitly. If it only closed the file, the child's copy would keep the directory
 //!   locked;
 //! - the child never unlocks the file, because that would release the lock of the parent.
+//!
+//! The file also says where a member has last run on the directory. A copy has the same note, in another place.
 
 use super::errors::{cannot, disk_fault};
 use super::files::{check_log, make_directory};
 use super::known_file::{KnownFile, LOCK};
 use super::modes::private_file;
 use crate::error::Fault;
-use std::fs::{File, TryLockError};
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process;
 
@@ -40,10 +44,30 @@ impl DirectoryLock {
         }
     }
 
+    /// Notes that a member runs on `dir`, which is the locked directory. The note is not synced, and errors are
+    /// ignored: without a note the directory only counts as a possible copy.
+    pub(crate) fn note_place(&self, dir: &Path) {
+        let Ok(place) = place_of(dir) else { return };
+        _ = self.file.write_all_at(place.as_bytes(), 0);
+        _ = self.file.set_len(place.len() as u64);
+    }
+
+    /// Whether `dir` is the very directory on which a member has last run, and no copy of it.
+    pub(crate) fn is_in_place(dir: &Path) -> bool {
+        let noted = fs::read_to_string(dir.join(LOCK));
+        matches!((noted, place_of(dir)), (Ok(noted), Ok(place)) if noted == place)
+    }
+
     /// The lock file. The lock keeps other nodes out only as long as this file is not deleted, moved or replaced.
     pub(crate) fn known_file(&self) -> &KnownFile {
         &self.known
     }
+}
+
+/// A copy of the files has another inode, and a mounted snapshot of the volume another path. The number of the device
+/// is left out, because it can change at a reboot.
+fn place_of(dir: &Path) -> io::Result<String> {
+    Ok(format!("{} {}\n", fs::metadata(dir.join(LOCK))?.ino(), dir.canonicalize()?.display()))
 }
 
 impl Drop for DirectoryLock {

@@ -9,6 +9,7 @@
 //! The [`RaftMember`] owns all tasks. They run in the node's private runtime, so that the group does not lose its
 //! leader if the application blocks its own executor.
 
+use super::addresses::replaced::stop_when_replaced;
 use super::addresses::tasks::{Announcer, record_addresses};
 use super::admission::Admission;
 use super::backup::client_backups::ClientBackups;
@@ -221,7 +222,7 @@ impl RaftMember {
                 waits_ended: watch::Sender::new(false),
                 panic,
             });
-            let mut announcer = Announcer::new(Arc::clone(&local), seeds);
+            let mut announcer = Announcer::new(Arc::clone(&local), seeds.clone());
             if let Err(error) = announcer.check_start().await {
                 calls::shutdown(&local.raft).await;
                 return Err(error);
@@ -298,9 +299,15 @@ impl RaftMember {
             tasks.spawn(reconcile(local(), refusals.clone()));
             tasks.spawn(announcer.run());
             tasks.spawn(record_addresses(local()));
-            if let Some(deployment) = &context.deployment {
-                tasks.spawn(Arc::clone(deployment).run(Arc::clone(&context)));
-            }
+            match &context.deployment {
+                Some(deployment) => tasks.spawn(Arc::clone(deployment).run(Arc::clone(&context))),
+                None => tasks.spawn(stop_when_replaced(
+                    local(),
+                    refusals.clone(),
+                    seeds,
+                    last.is_some(),
+                )),
+            };
             tasks.spawn(leave(local(), refusals));
             tasks.spawn(watch_health(local(), failed));
             tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir, context.cadence));

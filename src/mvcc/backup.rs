@@ -9,7 +9,8 @@
 //!
 //! Version 2 has [`BackupOrigin::confirmed`] as a `u64` after the name. A backup without that
 //! revision is written as version 1, so that all releases can read it. A backup with it is *stale*:
-//! the group may have acknowledged writes that it lacks.
+//! the group may have acknowledged writes that it lacks. Versions 3 and 4 have the fields of 1 and 2,
+//! and stand for [`BackupOrigin::is_replaced`].
 //!
 //! [`BackupReader`] produces a backup from a [`View`]. [`BackupVerifier`] checks one that arrives in pieces of any
 //! size, and trusts nothing in it. The reader passes its own output to a verifier, so that damaged rows are noticed
@@ -51,6 +52,8 @@ use bytes::{Bytes, BytesMut};
 const MAGIC: &[u8; 4] = b"QBKP";
 const VERSION: u8 = 1;
 const VERSION_WITH_TAIL: u8 = 2;
+const VERSION_REPLACING: u8 = 3;
+const VERSION_REPLACING_WITH_TAIL: u8 = 4;
 /// The size of the fields before the name: magic, version, group, and the length of the name.
 const FIXED_BYTES: usize = MAGIC.len() + 1 + 16 + 4;
 /// The maximum length of a group name. Groups with a longer name cannot be created.
@@ -65,11 +68,13 @@ pub(crate) struct BackupOrigin {
     /// Set if the group may have given the revisions after this one to other writes than those in
     /// the backup. A restore gives the keys of those writes new revisions.
     pub(crate) confirmed: Option<Revision>,
+    /// Whether an operator has given the group up, so that one which is restored from this backup replaces it.
+    pub(crate) is_replaced: bool,
 }
 
 impl BackupOrigin {
     pub(crate) fn new(group: u128, name: String) -> Self {
-        Self { group, name, confirmed: None }
+        Self { group, name, confirmed: None, is_replaced: false }
     }
 
     /// For the backup of `info`, which is not stale: the size of its header, and the header that
@@ -85,7 +90,13 @@ impl BackupOrigin {
             return Err(Fault::from_reason(Reason::BadOption { detail }));
         }
         let mut header = MAGIC.to_vec();
-        self.confirmed.map_or(VERSION, |_| VERSION_WITH_TAIL).write(&mut header);
+        let version = match (self.is_replaced, self.confirmed) {
+            (false, None) => VERSION,
+            (false, Some(_)) => VERSION_WITH_TAIL,
+            (true, None) => VERSION_REPLACING,
+            (true, Some(_)) => VERSION_REPLACING_WITH_TAIL,
+        };
+        version.write(&mut header);
         self.group.write(&mut header);
         self.name.write(&mut header);
         self.confirmed.iter().for_each(|it| it.get().write(&mut header));
@@ -195,6 +206,11 @@ impl BackupVerifier {
         self.push(chunk, |_| Ok(()))
     }
 
+    /// The group that a restore of this backup replaces, if the header has arrived and names one.
+    pub(super) fn replaced_group(&self) -> Option<u128> {
+        self.origin.as_ref().filter(|origin| origin.is_replaced).map(|origin| origin.group)
+    }
+
     /// Ends the verification. Returns the description of the backup, or an error if it is incomplete or damaged.
     pub(crate) fn info(self) -> Result<BackupInfo, Fault> {
         self.finish().map(|found| found.info)
@@ -217,7 +233,7 @@ impl BackupVerifier {
         self.rows.finish().map_err(|refused| self.refusal(refused))?;
         let checked = self.totals.check();
         let head = checked.map_err(|what| self.refusal(self.rows.damaged(what, None)))?;
-        let BackupOrigin { group, name, confirmed } = self.origin.unwrap_or_default();
+        let BackupOrigin { group, name, confirmed, .. } = self.origin.unwrap_or_default();
         let info = BackupInfo {
             group_name: name,
             group,
@@ -238,10 +254,10 @@ impl BackupVerifier {
             return Err(foreign(&self.header));
         }
         let Some(&version) = self.header.get(MAGIC.len()) else { return Ok(()) };
-        if ![VERSION, VERSION_WITH_TAIL].contains(&version) {
+        if !(VERSION..=VERSION_REPLACING_WITH_TAIL).contains(&version) {
             return Err(Fault::format(format!(
                 "the backup has version {version}, but this program supports only versions \
-                 {VERSION} and {VERSION_WITH_TAIL}"
+                 {VERSION} to {VERSION_REPLACING_WITH_TAIL}"
             )));
         }
         let Some((_, length)) =
@@ -254,7 +270,7 @@ impl BackupVerifier {
         if length > NAME_BYTES_MAX {
             return Err(damaged("the name of the group is too long", offset, None));
         }
-        let header_end = header_bytes(length, version == VERSION_WITH_TAIL);
+        let header_end = header_bytes(length, has_tail(version));
         if self.header.len() < header_end + SUM_BYTES {
             return Ok(());
         }
@@ -281,6 +297,10 @@ impl BackupVerifier {
     }
 }
 
+fn has_tail(version: u8) -> bool {
+    [VERSION_WITH_TAIL, VERSION_REPLACING_WITH_TAIL].contains(&version)
+}
+
 /// The size of a header without its checksum.
 fn header_bytes(name_bytes: usize, has_tail: bool) -> usize {
     FIXED_BYTES + name_bytes + if has_tail { size_of::<u64>() } else { 0 }
@@ -289,12 +309,13 @@ fn header_bytes(name_bytes: usize, has_tail: bool) -> usize {
 fn read_origin(header: &Bytes, header_end: usize) -> Result<BackupOrigin, Malformed> {
     let mut input = Input::new(header.clone());
     input.take(MAGIC.len())?;
-    let has_tail = u8::read(&mut input)? == VERSION_WITH_TAIL;
+    let version = u8::read(&mut input)?;
     let (group, name) = (u128::read(&mut input)?, String::read(&mut input)?);
-    let confirmed = has_tail.then(|| u64::read(&mut input).map(Revision::from)).transpose()?;
+    let confirmed =
+        has_tail(version).then(|| u64::read(&mut input).map(Revision::from)).transpose()?;
     let sum = u32::read(&mut input)?;
     if sum == crc32c::crc32c(&header[..header_end]) {
-        Ok(BackupOrigin { group, name, confirmed })
+        Ok(BackupOrigin { group, name, confirmed, is_replaced: version >= VERSION_REPLACING })
     } else {
         Err(Malformed)
     }

@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// A file beside a restored state, with the backup's revision. Some restores of 0.1 lack it.
 const BACKUP_REVISION: &str = "BACKUP_REVISION";
+/// A file beside a restored state, with the id of the group that it replaces.
+const REPLACED_GROUP: &str = "REPLACED_GROUP";
 /// The time limit for closing the state. Closing waits only for open readers, and there are none.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 
@@ -122,6 +124,21 @@ impl RestoredState {
     /// the group would be ahead of the clock, and the next restore would repeat its revisions.
     pub(crate) fn note_backup(state: &Path, revision: Revision) -> Result<(), Fault> {
         lmdb::replace_file(&state.join(BACKUP_REVISION), format!("{revision}\n").as_bytes())
+    }
+
+    pub(crate) fn note_replaced_group(state: &Path, group: u128) -> Result<(), Fault> {
+        lmdb::replace_file(&state.join(REPLACED_GROUP), format!("{group:032x}\n").as_bytes())
+    }
+
+    /// The group that one founded on this state replaces, if its backup names one.
+    pub(crate) fn replaced_group(&self) -> Result<Option<u128>, Fault> {
+        let path = self.dir.join(REPLACED_GROUP);
+        let text = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(lmdb::cannot("read", &path))?,
+        };
+        let damaged = |_| Fault::corrupt(format!("{} is damaged: restore again", path.display()));
+        u128::from_str_radix(text.trim_end(), 16).map(Some).map_err(damaged)
     }
 
     pub(crate) fn in_directory(data: &Path, map_bytes: usize) -> Result<Self, Fault> {

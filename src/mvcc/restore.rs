@@ -123,6 +123,11 @@ impl Restorer {
         Ok(())
     }
 
+    /// The group that the restored one replaces, if the backup names one.
+    pub(crate) fn replaced_group(&self) -> Option<u128> {
+        self.verifier.replaced_group()
+    }
+
     /// Completes the restore. Returns the new store and the backup's description, or an error if the backup is invalid.
     pub(crate) fn finish(self) -> Result<(Store, BackupInfo), Fault> {
         let Self { env, tables, verifier, gap, forgotten, policy, disables_auth, deadlines } = self;

@@ -13,6 +13,7 @@
 use super::{Node, map_size, unless_failed};
 use crate::error::{Error, Fault, Result};
 use crate::lmdb;
+use crate::member::backup::recovery::RecoveryPurpose;
 use crate::member::backup::running_member::{self, Piece, RestoreOptions};
 use crate::member::backup::stopped_member::StoppedMember;
 use crate::raft::run_blocking;
@@ -175,8 +176,8 @@ fn not_written(error: io::Error) -> Error {
 pub struct Backup;
 
 impl Backup {
-    /// Writes a backup from the directory of a member that is stopped, for the [recovery](crate::_docs::backup) of a
-    /// group that has lost its majority for good. It needs no network, and no option of the member except its
+    /// Writes a backup from the directory of a member that is stopped. For a group that has lost its majority for good,
+    /// use [`for_recovery`](Self::for_recovery), which also stops members that return. It needs no network, and no option of the member except its
     /// [`log_dir`](crate::NodeBuilder::log_dir), if it has one.
     ///
     /// The backup contains every write in the member's log, including writes that the member does not know to be
@@ -226,6 +227,39 @@ impl Backup {
     pub async fn from_folder(
         data_dir: impl AsRef<Path>,
         log_dir: Option<&Path>,
+        writer: impl AsyncWrite + Unpin + Send,
+    ) -> Result<BackupInfo> {
+        Self::for_recovery(data_dir, log_dir, RecoveryPurpose::Trial, writer).await
+    }
+
+    /// Like [`from_folder`](Self::from_folder), for the [recovery](crate::_docs::backup) of a group that has lost its
+    /// majority for good. Unless it is a trial, a group that is restored from this backup replaces the old one: a fixed
+    /// member of the old group stops when it finds the new group at the address of another member.
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::BadMembers`](crate::Reason::BadMembers) if the purpose is [unstated](RecoveryPurpose::Unstated), and
+    ///   the directory may be a copy, or the address of another member accepts a connection.
+    /// - The errors of [`from_folder`](Self::from_folder).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`from_folder`](Self::from_folder).
+    ///
+    /// ```no_run
+    /// # async fn f() -> Result<(), Box<dyn std::error::Error>> {
+    /// use quorate::admin::{Backup, RecoveryPurpose};
+    ///
+    /// let mut file = tokio::fs::File::create("group.backup").await?;
+    /// Backup::for_recovery("data/1", None, RecoveryPurpose::Replacement, &mut file).await?;
+    /// file.sync_all().await?;
+    /// Backup::restore("group.backup", "data/new").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn for_recovery(
+        data_dir: impl AsRef<Path>,
+        log_dir: Option<&Path>,
+        purpose: RecoveryPurpose,
         mut writer: impl AsyncWrite + Unpin + Send,
     ) -> Result<BackupInfo> {
         let (data_dir, log_dir) = (data_dir.as_ref().to_owned(), log_dir.map(Path::to_owned));
@@ -233,7 +267,8 @@ impl Backup {
         let (sender, mut chunks) = mpsc::channel(1);
         let reading = on_a_thread(move |go_on| {
             let stopped = StoppedMember::open(&data_dir, log_dir.as_deref(), map_bytes)?;
-            stopped.back_up(CHUNK_BYTES, go_on, &|chunk| sender.blocking_send(chunk).is_ok())
+            stopped
+                .back_up(purpose, CHUNK_BYTES, go_on, &|chunk| sender.blocking_send(chunk).is_ok())
         });
         // If the writer fails, this drops `chunks`, which stops the thread.
         let writing = async move {

@@ -14,6 +14,7 @@ use crate::fault::{Failpoint, failpoint};
 use crate::lmdb::{self, DirectoryLock};
 use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::member;
+use crate::member::addresses::replaced::check_not_replaced;
 use crate::member::bootstrap::join;
 use crate::member::bootstrap::{BootstrapState, Founders, RestoredBase};
 use crate::member::integrity::repair::{RepairClient, StateRepair, distrust_damaged};
@@ -136,6 +137,9 @@ impl NodeOptions {
                 store_entrance(replica, &log).await?;
             }
             let found = Records::find(&log)?;
+            if let Some(founding) = found.as_ref().and_then(|records| records.founding.as_ref()) {
+                check_not_replaced(self.dir(), founding.group)?;
+            }
             self.set_first_revision(found.as_ref(), &log, map_bytes)?;
             // Do not open a state that is marked as damaged or diverged. The repair below replaces
             // it with the state of another member, once this member knows its id.
@@ -301,6 +305,7 @@ impl NodeOptions {
                     member.leads().await?;
                 }
             }
+            lock.note_place(self.dir());
             let mut session_tasks = Tasks::default();
             session_tasks.spawn(report_until_ready(Arc::clone(&member.context)));
             Ok(Opened::Member(RunningNode { member, server, handler, lock, session_tasks }))

@@ -40,6 +40,13 @@ pub(crate) fn is_removed(node: u64, members: &Membership, at: u64) -> bool {
     members.get_node(&node).is_none() && node < id_after(at)
 }
 
+/// Whether the group `new` comes from a recovery of `old`, or from several recoveries in a row. Each adds 1 to the
+/// lower half of the id. Two unrelated groups pass this test with a probability of 2⁻⁵⁶.
+pub(crate) fn is_replaced_by(old: u128, new: u128) -> bool {
+    const RECOVERIES_MAX: u64 = 256;
+    (1..=RECOVERIES_MAX).contains(&(new as u64).wrapping_sub(old as u64))
+}
+
 /// The identity of this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
@@ -114,6 +121,12 @@ impl BootstrapRecord {
     pub(crate) fn new(name: &str, mut founders: Vec<Founder>, base: Option<Base>) -> Self {
         address::sort(&mut founders, |founder| &founder.address);
         Self { group: random_u128(), name: name.to_owned(), founders, base }
+    }
+
+    /// Gives a new group an id by which the members of `old` see that they are [replaced](is_replaced_by). Members
+    /// that join later show that id too.
+    pub(crate) fn replacing(self, old: u128) -> Self {
+        Self { group: self.group >> 64 << 64 | u128::from((old as u64).wrapping_add(1)), ..self }
     }
 
     /// The founders with their ids, as in the group's first membership.
@@ -387,6 +400,19 @@ mod tests {
         let founding = BootstrapRecord::new("", vec![founder("b:1", 20), founder("a:1", 10)], None);
         assert_eq!(founding.identity("a:1", 10).unwrap().node, 1);
         assert_eq!(founding.identity("b:1", 20).unwrap().node, 2);
+    }
+
+    #[test]
+    fn a_recovered_group_replaces_its_predecessors_and_no_other_group() {
+        let new = || BootstrapRecord::new("", vec![founder("a:1", 10)], None);
+        for first in [new().group, u128::MAX] {
+            let [second, sibling] = [(); 2].map(|()| new().replacing(first).group);
+            let third = new().replacing(second).group;
+            assert!(is_replaced_by(first, second) && is_replaced_by(first, third));
+            for other in [first, second, sibling, new().group] {
+                assert!(!is_replaced_by(second, other));
+            }
+        }
     }
 
     #[test]

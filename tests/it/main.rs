@@ -32,6 +32,7 @@ mod outage_errors;
 mod private_files;
 mod recipes;
 mod released;
+mod replaced;
 mod replicas;
 mod requests;
 mod reverted;

@@ -18,7 +18,7 @@ use crate::output::{Output, Table, hex};
 use crate::progress;
 use crate::survey::{Survey, confirm_majority};
 use indicatif::HumanBytes;
-use quorate::admin::{AnchorContents, Backup, BackupInfo, Restored};
+use quorate::admin::{AnchorContents, Backup, BackupInfo, RecoveryPurpose, Restored};
 use quorate::auth::Permission;
 use quorate::{Reason, Revision};
 use serde_json::{Value, json};
@@ -79,6 +79,22 @@ pub(crate) struct Recover {
     /// Keep the state in this file too, to restore it on the other founders
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
+    /// The new group replaces the old one, whose members stop when they reach it
+    #[arg(long)]
+    replace_group: bool,
+    /// The old group goes on. The command asks for one of these two if it cannot tell
+    #[arg(long, conflicts_with = "replace_group")]
+    trial: bool,
+}
+
+impl Recover {
+    fn purpose(&self) -> RecoveryPurpose {
+        match (self.replace_group, self.trial) {
+            (true, _) => RecoveryPurpose::Replacement,
+            (_, true) => RecoveryPurpose::Trial,
+            _ => RecoveryPurpose::Unstated,
+        }
+    }
 }
 
 pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Result<(), Failure> {
@@ -272,8 +288,15 @@ pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
     let _dir = NewDirectory::create(into)?;
     let draft = Draft::create_in(backup.as_deref().map_or(into, directory_of))?;
     let written = draft.fill(async |file| {
-        let written = Backup::from_folder(data_dir, log_dir.as_deref(), file).await;
-        written.map_err(hint_if_open("stop that member first"))
+        let written =
+            Backup::for_recovery(data_dir, log_dir.as_deref(), args.purpose(), file).await;
+        written.map_err(|error| match error.reason() {
+            Reason::BadMembers { .. } => Failure::usage(error.to_string()).hint(
+                "add --replace-group if the old group is given up: its members then stop when they \
+                 reach the new one. Add --trial if it has to go on",
+            ),
+            _ => hint_if_open("stop that member first")(error),
+        })
     });
     written.await?;
     let restored = restore_into(draft.path(), into, false).await?;
@@ -286,9 +309,17 @@ pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
 
 fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
     let (old, new) = (args.data_dir.display(), args.into.display());
+    let separation = match args.trial {
+        true => {
+            "Give the new group addresses and clients of its own: the old one goes on beside it."
+        }
+        false => {
+            "Make sure that no member of the old group starts again. It stops only if it finds the \
+             new group at one of the old addresses."
+        }
+    };
     let mut steps = vec![
-        "Make sure that no member of the old group starts again: it could go on beside the new one."
-            .to_owned(),
+        separation.to_owned(),
         format!(
             "If other members are left, recover each, and go on with the one that has the highest \
              revision, unless it was cut off as the leader. This one has {revision}."
@@ -310,7 +341,7 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
             steps.push(format!("{start} `form` with only its own address."));
             steps.push(
                 "Start the other members with empty directories and `join`, and run `quorate \
-                 promote` for each."
+                 promote` for each. Then replace `form` by `join` on this one too."
                     .to_owned(),
             );
         }

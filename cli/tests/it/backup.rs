@@ -153,6 +153,20 @@ fn group_without_a_majority_is_backed_up_only_if_a_stale_file_is_allowed_and_is_
     }
 }
 
+#[test]
+fn recover_asks_for_its_purpose_while_the_old_group_runs() {
+    let mut group = Group::start(3);
+    group.run(&["put", "a", "1"]).ok();
+    group.kill(0);
+    let recover = |new: &str, flags: &[&str]| {
+        run(quorate(&["recover", &group.path("member-0"), "--into", &group.path(new)]).args(flags))
+    };
+    recover("asked", &[]).exits(2, "--replace-group").exits(2, "--trial");
+    assert!(!Path::new(&group.path("asked")).exists());
+    assert!(recover("trial", &["--trial"]).ok().stdout.contains("goes on beside it"));
+    assert!(recover("new", &["--replace-group"]).ok().stdout.contains("It stops only if"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_a_log_directory_of_its_own_is_recovered() {
     let dir = tempfile::tempdir().unwrap();

@@ -15,6 +15,7 @@
 //! |---|---|
 //! | [`locator`] | sends `Locate` to many addresses at once |
 //! | [`presence`] | what this member says about itself, and what it learns from a caller |
+//! | [`replaced`] | stops this member if a recovered group has taken over the addresses of its own |
 //! | [`tasks`] | announces this member's address, and keeps the table and the membership in step |
 //!
 //! Invariant: a member does not accept a new address while another process with the same data directory answers at the
@@ -22,4 +23,5 @@
 
 pub(crate) mod locator;
 mod presence;
+pub(crate) mod replaced;
 pub(super) mod tasks;

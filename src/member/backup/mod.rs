@@ -4,8 +4,10 @@
 //! |---|---|
 //! | [`running_member`] | makes a backup of a running member, and restores a backup into the directory of a new member |
 //! | [`stopped_member`] | makes a backup from the directory of a stopped member |
+//! | [`recovery`] | decides whether such a backup replaces the member's group |
 //! | [`client_backups`] | keeps a backup between the requests of a client that fetches its chunks |
 
 pub(super) mod client_backups;
+pub(crate) mod recovery;
 pub(crate) mod running_member;
 pub(crate) mod stopped_member;

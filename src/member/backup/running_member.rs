@@ -151,7 +151,11 @@ pub(crate) fn restore(
         let mut restorer =
             restorer.disabling_auth(options.disables_auth).with_deadlines(options.deadlines);
         read(file, path, go_on, |chunk| restorer.push(chunk))?;
+        let replaced = restorer.replaced_group();
         let restored = finish(restorer, &state)?;
+        if let Some(group) = replaced {
+            RestoredState::note_replaced_group(&state, group)?;
+        }
         if options.gap.is_none() {
             RestoredState::note_backup(&state, restored.backup.revision)?;
         }

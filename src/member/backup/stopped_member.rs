@@ -18,6 +18,7 @@
 //! - Nothing is created in a directory that lacks the log or the state.
 //! - All functions block, and need no runtime.
 
+use super::recovery::RecoveryPurpose;
 use crate::api::founding::Tail;
 use crate::api::founding::is_needed;
 use crate::api::locate::LastEntry;
@@ -100,12 +101,16 @@ impl StoppedMember {
     /// `go_on` or `send` returns false.
     pub(crate) fn back_up(
         self,
+        purpose: RecoveryPurpose,
         chunk_bytes: usize,
         go_on: &dyn Fn() -> bool,
         send: &dyn Fn(Bytes) -> bool,
     ) -> Result<BackupInfo, Error> {
+        let (dir, records) = (self.dir.clone(), Records::find(&self.log));
         self.read(Tail::Renumber, go_on, |view, origin| {
-            send_backup(view, origin, chunk_bytes, send)
+            let own = records?.and_then(|records| records.member_id());
+            let is_replaced = purpose.replaces(&dir, &other_addresses(&view, own)?)?;
+            send_backup(view, &BackupOrigin { is_replaced, ..origin.clone() }, chunk_bytes, send)
         })
     }
 
@@ -246,6 +251,13 @@ impl StoppedMember {
             _ => Err(Fault::corrupt(format!("the log lacks entry {}", range.start))),
         }
     }
+}
+
+/// The addresses of all members but `own`.
+fn other_addresses(view: &View, own: Option<u64>) -> Result<Vec<String>, Fault> {
+    let (_, members) = applied(view)?;
+    let others = members.membership().nodes().filter(|(id, _)| Some(**id) != own);
+    Ok(others.map(|(_, peer)| peer.address.clone()).collect())
 }
 
 /// There are two sets of voters during joint consensus.

@@ -38,13 +38,15 @@ pub(crate) struct RestoredBase {
     base: Base,
     state: RestoredState,
     outline: RestoredOutline,
+    /// The group that the new one replaces, if the state comes from a recovery.
+    pub(super) replaces: Option<u128>,
 }
 
 impl RestoredBase {
     /// The state in the locked directory `data` has to be closed. Blocks.
     pub(crate) fn read(data: &Path, map_bytes: usize, base: Base) -> Result<Self, Fault> {
         let state = RestoredState::in_directory(data, map_bytes)?;
-        Ok(Self { base, outline: state.outline()?, state })
+        Ok(Self { base, outline: state.outline()?, replaces: state.replaced_group()?, state })
     }
 
     /// The state with which a group begins that is founded at `clock`.

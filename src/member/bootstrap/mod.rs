@@ -590,7 +590,12 @@ impl BootstrapState {
             let Ok(BootstrapAnswer::Empty { incarnation, .. }) = answer else { return None };
             founders.push(Founder { address: (*address).to_owned(), incarnation: *incarnation });
         }
-        Some(BootstrapRecord::new(&self.founders.name, founders, self.founders.first_state()))
+        let record =
+            BootstrapRecord::new(&self.founders.name, founders, self.founders.first_state());
+        Some(match self.founders.restored.as_ref().and_then(|restored| restored.replaces) {
+            Some(old) => record.replacing(old),
+            None => record,
+        })
     }
 
     /// Fails if a founder that answers `Empty` has another incarnation than in the record: its data directory was

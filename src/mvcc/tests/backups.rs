@@ -178,7 +178,7 @@ fn the_error_for_a_damaged_backup_names_the_table_and_the_row() {
 
 #[test]
 fn a_backup_of_another_version_is_refused_as_unreadable_and_not_as_damaged() {
-    for bytes in [&b"QBKP\x03"[..], b"QBKP\x00anything"] {
+    for bytes in [&b"QBKP\x05"[..], b"QBKP\x00anything"] {
         let error = Error::from(inspect(bytes, 999).unwrap_err());
         assert!(matches!(error.reason(), Reason::UnreadableFormat { .. }), "{error}");
     }

@@ -16,9 +16,11 @@ use std::path::Path;
 
 /// An empty file that says that the anchor has had data of this replica's group.
 pub(crate) const ANCHORED: &str = "ANCHORED";
+/// A file with the id of this member's group, if a recovered group has replaced it.
+pub(crate) const REPLACED: &str = "REPLACED";
 const GITIGNORE: &str = ".gitignore";
 /// The names in the top of the directory. `PEERS` is that of quorate-etcd.
-const OWN_NAMES: [&str; 17] = [
+const OWN_NAMES: [&str; 18] = [
     GITIGNORE,
     ANCHORED,
     "CURRENT",
@@ -26,6 +28,7 @@ const OWN_NAMES: [&str; 17] = [
     "OWNER",
     "PEERS",
     "PROCESS",
+    REPLACED,
     "RESTORING",
     "UNTRUSTED",
     "discarded",

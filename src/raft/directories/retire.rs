@@ -87,6 +87,12 @@ fn retirements(dir: &Path) -> Result<Vec<u64>, Fault> {
     Ok(times)
 }
 
+/// Whether `dir` has the name that [`retire`] gives to the files that it keeps.
+pub(crate) fn is_set_aside(dir: &Path) -> bool {
+    let name = dir.file_name().and_then(|name| name.to_str()?.split_once('-'));
+    matches!(name, Some(("retired" | "foreign", time)) if time.parse::<u64>().is_ok())
+}
+
 /// Whether the data directory has no file of a member.
 pub(crate) fn is_empty(data: &Path) -> Result<bool, Fault> {
     Ok(Generations::files_of_member(data)?.is_empty())

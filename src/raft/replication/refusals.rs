@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 pub(crate) struct Refusals {
     by: Arc<Mutex<VecMap<u64, Error>>>,
     removed: Arc<Notify>,
+    other_group: Arc<Notify>,
 }
 
 impl Refusals {
@@ -27,9 +28,12 @@ impl Refusals {
             Err(error) if error.kind() == ErrorKind::WrongGroup => {
                 refusals.insert(member, error.clone());
                 // Wake the task that waits in `removed`. One member's report is enough, because members report only
-                // committed removals. Any other refusal can be a single member's mistake, and wakes no task.
+                // committed removals. Any other refusal can be a single member's mistake, and proves nothing.
                 if is_removed(error).is_some() {
                     self.removed.notify_one();
+                }
+                if matches!(error.reason(), Reason::GroupMismatch) {
+                    self.other_group.notify_one();
                 }
             }
             Err(_) => {}
@@ -45,6 +49,13 @@ impl Refusals {
     pub(crate) fn removed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.removed.notified().await;
+        })
+    }
+
+    /// Completes when a node of another group has answered at the address of a member.
+    pub(crate) fn other_group(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.other_group.notified().await;
         })
     }
 

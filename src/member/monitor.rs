@@ -245,6 +245,7 @@ impl Monitor {
             ),
             (Alarm::WeakSecret, context.security.secret_weakness().is_some()),
             (Alarm::StillSolo, is_still_solo(context)),
+            (Alarm::WritesDropped, context.dropped_writes.are_kept()),
             (Alarm::NoSpace, context.space.is_short_of_room()),
             (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
             (Alarm::DiskNearlyFull, context.space.is_disk_short()),

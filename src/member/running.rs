@@ -13,12 +13,14 @@ use super::addresses::replaced::stop_when_replaced;
 use super::addresses::tasks::{Announcer, record_addresses};
 use super::admission::Admission;
 use super::backup::client_backups::ClientBackups;
+use super::backup::dropped_writes::DroppedWrites;
 use super::bootstrap::BootstrapState;
 use super::context::MemberContext;
 use super::credentials::{AuthContext, AuthOptions};
 use super::deployment::Deployment;
 use super::elections::early_elections;
 use super::integrity::compare::{Comparison, compare, mark_damaged};
+use super::integrity::contradiction::Contradiction;
 use super::integrity::lost_files;
 use super::integrity::repair;
 use super::leases::expiry;
@@ -247,6 +249,8 @@ impl RaftMember {
                 limits_backups,
                 space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
                 comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
+                contradiction: Contradiction::default(),
+                dropped_writes: DroppedWrites::default(),
                 client_backups: ClientBackups::default(),
                 auth: AuthContext::new(parts.auth, parts.listens && local.security.allows_plain()),
                 observation: Observation {
@@ -294,6 +298,8 @@ impl RaftMember {
             tasks.spawn(hand_over_when_full(space()));
             tasks.spawn(compact_for_space(space(), history));
             tasks.spawn(compare(Arc::clone(&context.comparison), refusals.clone(), connection_log));
+            tasks.spawn(context.contradiction.clone().stop_when_found(local()));
+            tasks.spawn(context.dropped_writes.clone().watch_files(local()));
             tasks.spawn(scan_periodically(state(), identity.node));
             tasks.spawn(raise_level::raise_level(local()));
             tasks.spawn(reconcile(local(), refusals.clone()));

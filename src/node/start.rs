@@ -15,6 +15,7 @@ use crate::lmdb::{self, DirectoryLock};
 use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::member;
 use crate::member::addresses::replaced::check_not_replaced;
+use crate::member::backup::dropped_writes;
 use crate::member::bootstrap::join;
 use crate::member::bootstrap::{BootstrapState, Founders, RestoredBase};
 use crate::member::integrity::repair::{RepairClient, StateRepair, distrust_damaged};
@@ -143,7 +144,10 @@ impl NodeOptions {
             self.set_first_revision(found.as_ref(), &log, map_bytes)?;
             // Do not open a state that is marked as damaged or diverged. The repair below replaces
             // it with the state of another member, once this member knows its id.
-            let repair = StateRepair::find(self.dir(), map_bytes)?;
+            let mut repair = StateRepair::find(self.dir(), map_bytes)?;
+            if let Some(repair) = &mut repair {
+                repair.keep_state(|| dropped_writes::keep(self.dir(), &log, map_bytes))?;
+            }
             let open = || self.open_state(map_bytes, &log);
             let mut state = match repair {
                 Some(_) => None,

@@ -86,14 +86,28 @@ impl StoppedMember {
                 dir.display()
             )));
         }
+        let log = LogStore::open(&files, Retention::default().segment_bytes())?;
+        log.hold(Arc::new(locks))?;
+        let opened = Self::with_open_log(dir, log.clone(), map_bytes);
+        if opened.is_err() {
+            // This releases the directories before the caller gets the error.
+            log.close(CLOSE_LIMIT);
+        }
+        opened
+    }
+
+    /// Opens the state in `dir`, even if it is marked as untrusted. The member's `log` holds the locks.
+    pub(super) fn with_open_log(
+        dir: &Path,
+        log: LogStore,
+        map_bytes: usize,
+    ) -> Result<Self, Fault> {
         let generations = Generations::open(dir)?;
         let store = Store::open(&generations.current(), map_bytes)?;
         // Reserve at least twice the size of the member's file for the draft, which starts as a copy of it and grows.
         // The given `map_bytes` may be less than the member was configured with.
         let needed = store.bytes()?.saturating_mul(2).next_multiple_of(MAP_STEP as u64);
         let map_bytes = usize::try_from(needed).map_or(map_bytes, |needed| needed.max(map_bytes));
-        let log = LogStore::open(&files, Retention::default().segment_bytes())?;
-        log.hold(Arc::new(locks))?;
         Ok(Self { dir: dir.to_owned(), generations, store, log, map_bytes })
     }
 
@@ -121,6 +135,19 @@ impl StoppedMember {
         go_on: &dyn Fn() -> bool,
         work: impl FnOnce(View, &BackupOrigin) -> Result<T, Fault>,
     ) -> Result<T, Error> {
+        let log = self.log.clone();
+        let done = self.read_and_close_state(tail, go_on, work);
+        log.close(CLOSE_LIMIT);
+        Ok(done?)
+    }
+
+    /// Like [`Self::read`], but leaves the log open.
+    pub(super) fn read_and_close_state<T>(
+        self,
+        tail: Tail,
+        go_on: &dyn Fn() -> bool,
+        work: impl FnOnce(View, &BackupOrigin) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
         let draft = self.generations.draft();
         let done = self.origin().and_then(|origin| {
             let (store, before_tail) = self.with_log(&draft, tail, go_on)?;
@@ -135,8 +162,7 @@ impl StoppedMember {
         // If the draft cannot be deleted now, the next start deletes it.
         let _ = fs::remove_dir_all(&draft);
         self.store.close(CLOSE_LIMIT);
-        self.log.close(CLOSE_LIMIT);
-        Ok(done?)
+        done
     }
 
     /// Whether every majority includes this member, so that its log has every acknowledged write.

@@ -7,8 +7,10 @@ mod status;
 
 use super::admission::Admission;
 use super::backup::client_backups::ClientBackups;
+use super::backup::dropped_writes::DroppedWrites;
 use super::credentials::AuthContext;
 use super::integrity::compare::Comparison;
+use super::integrity::contradiction::Contradiction;
 use super::leases::gathered::RenewalSender;
 use super::local_member::LocalMember;
 use super::observation::Observation;
@@ -39,6 +41,8 @@ pub(crate) struct MemberContext {
     pub(crate) limits_backups: bool,
     pub(crate) space: Arc<Space>,
     pub(crate) comparison: Arc<Comparison>,
+    pub(crate) contradiction: Contradiction,
+    pub(crate) dropped_writes: DroppedWrites,
     pub(crate) client_backups: ClientBackups,
     pub(crate) observation: Observation,
     pub(crate) auth: AuthContext,

@@ -162,7 +162,9 @@ async fn isolate(local: &LocalMember, membership: &Membership, reason: Reason) {
     tracing::error!(node = local.identity.node, %reason, "the state of this member differs from the group's");
     // If the disk stalls or fails, the member stops without the mark. The next start will then find the difference
     // again.
-    mark(local, DistrustReason::Differs, membership).await;
+    // Different hashes do not show whether the state is damaged or has writes that the group has lost: a leader on an
+    // old copy of its directory can use its term twice, and the log ids then agree.
+    mark(local, DistrustReason::NotKept(None), membership).await;
     local.state.fail(Fault::from_reason(reason));
 }
 
@@ -182,10 +184,14 @@ pub(crate) fn mark_damaged(local: &LocalMember) -> BoxFuture<'_, bool> {
 }
 
 /// Marks the state as untrusted, and returns whether the mark is on the disk.
-async fn mark(local: &LocalMember, why: DistrustReason, membership: &Membership) -> bool {
-    // `Differs` overwrites an existing mark, and `IsDamaged` does not. A state marked as damaged can be opened again if
+pub(super) async fn mark(
+    local: &LocalMember,
+    why: DistrustReason,
+    membership: &Membership,
+) -> bool {
+    // Only `IsDamaged` leaves an existing mark in place. A state marked as damaged can be opened again if
     // a later check finds all rows correct. A state that differs must never be opened again.
-    let replaces = why == DistrustReason::Differs;
+    let replaces = why != DistrustReason::IsDamaged;
     let marked = local.state.distrust(why.encode(Some(membership)), replaces);
     match timeout(local.timing.patience(), marked).await {
         Ok(Ok(())) => true,

@@ -147,6 +147,14 @@ impl PeerServer {
         let request: AppendEntriesRequest<Types> = read(body)?;
         speaks_for(from, &request.vote)?;
         self.check_levels(&request)?;
+        let sent =
+            request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+        self.context.contradiction.check(
+            &self.context,
+            &request.vote,
+            sent,
+            request.leader_commit,
+        )?;
         if let Some(committed) = request.leader_commit {
             self.context.observation.vitals.note_committed(committed.index);
         }
@@ -422,6 +430,12 @@ impl PeerServer {
         if meta.last_log_id.is_some_and(|last| last.leader_id > vote.leader_id) {
             return Err(malformed("snapshot: its last entry is of a later leader than its sender"));
         }
+        self.context.contradiction.check(
+            &self.context,
+            &vote,
+            std::iter::empty(),
+            meta.last_log_id,
+        )?;
         failpoint(Failpoint::SnapshotValid);
         self.context.state.metrics.count(Count::SnapshotsReceived, 1);
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(loaded) };

@@ -80,6 +80,9 @@ async fn a_member_with_a_diverged_state_fails_and_copies_a_healthy_state_on_rest
     assert_eq!(local(group.node(different), "split".to_owned()).await.unwrap().unwrap(), "right");
     timeout(LONG, group.node(different).ready()).await.expect("it hangs").unwrap();
     group.judged(different, |found| *found == Verdict::Equal).await;
+    let has_alarm =
+        || group.node(different).status().alarms.contains(&crate::types::Alarm::WritesDropped);
+    until("the earlier state is kept", has_alarm).await;
     stop.store(true, Ordering::Relaxed);
     tasks.join_next().await.expect("it was spawned").unwrap();
 

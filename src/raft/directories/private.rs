@@ -18,9 +18,11 @@ use std::path::Path;
 pub(crate) const ANCHORED: &str = "ANCHORED";
 /// A file with the id of this member's group, if a recovered group has replaced it.
 pub(crate) const REPLACED: &str = "REPLACED";
+/// The beginning of `dropped-<time>.backup`, a state that had writes which the group lacks.
+pub(crate) const DROPPED: &str = "dropped";
 const GITIGNORE: &str = ".gitignore";
 /// The names in the top of the directory. `PEERS` is that of quorate-etcd.
-const OWN_NAMES: [&str; 18] = [
+const OWN_NAMES: [&str; 19] = [
     GITIGNORE,
     ANCHORED,
     "CURRENT",
@@ -33,6 +35,7 @@ const OWN_NAMES: [&str; 18] = [
     "UNTRUSTED",
     "discarded",
     "disk-test",
+    DROPPED,
     "raft",
     "raft-log",
     "raft.move",
@@ -41,7 +44,7 @@ const OWN_NAMES: [&str; 18] = [
     "retiring",
 ];
 /// A number follows each of these.
-const OWN_PREFIXES: [&str; 3] = ["foreign-", "retired-", "state-"];
+const OWN_PREFIXES: [&str; 4] = ["dropped-", "foreign-", "retired-", "state-"];
 /// The permissions of the group and of all other users.
 const OF_OTHERS: u32 = 0o077;
 
@@ -71,8 +74,10 @@ pub(crate) fn tighten(dir: &Path) {
 
 fn is_own(name: &str) -> bool {
     let name = name.trim_suffix(".draft");
-    let is_numbered =
-        |prefix: &&str| name.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u64>().is_ok());
+    let is_numbered = |prefix: &&str| {
+        name.strip_prefix(prefix)
+            .is_some_and(|rest| rest.trim_suffix(".backup").parse::<u64>().is_ok())
+    };
     OWN_NAMES.contains(&name) || OWN_PREFIXES.iter().any(is_numbered)
 }
 

@@ -324,6 +324,19 @@ impl LogStore {
         self.shared().index.bytes()
     }
 
+    /// Removes all entries, also committed ones, and continues after the committed entry `after`, which can have a
+    /// lower index than the purged ones. The vote stays. This is atomic and durable. Call it only before Raft starts.
+    pub(crate) async fn restart_after(&self, after: LogId) -> Result<(), Fault> {
+        {
+            let mut shared = self.shared();
+            shared.truncate_tail(None);
+            shared.purge_tail(after);
+            shared.committed = Some(after);
+            self.submit(&mut shared, |_| LogJob::Restart { after })?;
+        }
+        self.flush().await
+    }
+
     /// Waits until all jobs submitted before, including truncations, are on the disk.
     pub(crate) fn flush(&self) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(async move {

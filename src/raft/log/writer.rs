@@ -54,6 +54,10 @@ pub(super) enum LogJob {
     Purge {
         upto: LogId,
     },
+    /// Removes all entries, and continues after `after`. It is one job, so that one batch has all its records.
+    Restart {
+        after: LogId,
+    },
     Committed {
         committed: LogId,
     },
@@ -76,7 +80,11 @@ impl LogJob {
     fn is_deferrable(&self) -> bool {
         matches!(
             self,
-            Self::Truncate { .. } | Self::Purge { .. } | Self::Committed { .. } | Self::Hold { .. }
+            Self::Truncate { .. }
+                | Self::Purge { .. }
+                | Self::Restart { .. }
+                | Self::Committed { .. }
+                | Self::Hold { .. }
         )
     }
 
@@ -91,6 +99,11 @@ impl LogJob {
             }
             Self::Truncate { from } => writing.truncate(*from),
             Self::Purge { upto } => writing.purge(upto),
+            Self::Restart { after } => {
+                writing.truncate(0);
+                writing.purge(after);
+                writing.value(Meta::Committed, after.to_bytes());
+            }
             Self::Committed { committed } => writing.value(Meta::Committed, committed.to_bytes()),
             Self::Value { name, value, .. } => writing.value(*name, value.clone()),
             Self::Barrier { .. } | Self::Hold { .. } => {}
@@ -99,7 +112,7 @@ impl LogJob {
             Self::Vote { .. } => Failpoint::LogWritesVote,
             Self::Append { .. } => Failpoint::LogWritesEntries,
             Self::Truncate { .. } => Failpoint::LogWritesTruncation,
-            Self::Purge { .. } => Failpoint::LogWritesPurge,
+            Self::Purge { .. } | Self::Restart { .. } => Failpoint::LogWritesPurge,
             Self::Committed { .. } => Failpoint::LogWritesCommitted,
             Self::Value { .. } | Self::Barrier { .. } | Self::Hold { .. } => {
                 Failpoint::LogWritesRecord
@@ -265,6 +278,7 @@ fn answer(jobs: Vec<LogJob>, written: &Result<(), Fault>) {
             }
             LogJob::Truncate { .. }
             | LogJob::Purge { .. }
+            | LogJob::Restart { .. }
             | LogJob::Committed { .. }
             | LogJob::Hold { .. } => {}
         }

@@ -31,6 +31,9 @@
 //! has a different entry      truncated with all later ones, as the leader's next message would do
 //! ```
 //!
+//! If the group [lacks committed entries](super::contradiction) of this member, the whole log is given up instead, and
+//! continues after the fetched state.
+//!
 //! The repair also raises this member's vote to that of the leader that wrote the last entry of the fetched state.
 //! Otherwise the state could contain an entry of a later term than the vote, and openraft would panic if this member
 //! became the leader. (Normal replication avoids this in the same way: a member stores the leader's vote when it gets
@@ -47,11 +50,12 @@
 //!   the state and does not open it.
 //! - A damaged state is kept until its replacement is complete, because the other members may have lost their states.
 //!   The damaged state is opened again only if all of its rows are correct.
-//! - Only entries that were never committed are truncated from the log.
+//! - A state that differs is kept in a file before it is replaced, because it may have acknowledged writes.
+//! - Only entries that the group has never committed, or has lost, are truncated from the log.
 //! - The vote is only raised, and its term is at least that of the new state before that state becomes current.
 
 use crate::api::{Call, Request, Response};
-use crate::codec::layout::Layout;
+use crate::codec::layout::{Input, Layout};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::logging::Awaited;
@@ -80,6 +84,11 @@ use tokio::time::Instant;
 pub(crate) enum DistrustReason {
     /// A majority has a different state. This member's state is never opened again.
     Differs,
+    /// Like `Differs`, and the log has committed entries that the group lacks. The group has committed this entry of a
+    /// later leader instead.
+    LogDiffers(LogId),
+    /// `Differs`, or with an entry `LogDiffers`, as long as the state has not been kept in a file.
+    NotKept(Option<LogId>),
     /// Bytes on the disk have changed, or could not be read. If no other member sends its state, the damaged state is
     /// checked once more, and is used again if all rows are correct. That can happen if the disk error was temporary,
     /// or if the file was restored.
@@ -87,15 +96,22 @@ pub(crate) enum DistrustReason {
 }
 
 impl DistrustReason {
-    /// The bytes that stand for the two reasons in `UNTRUSTED`, after its checksum.
+    /// The bytes that stand for the reasons in `UNTRUSTED`, after its checksum. 0.2.0 reads the last two as `Differs`.
     const IS_DAMAGED: u8 = 0xd1;
     const DIFFERS: u8 = 0xd0;
+    const LOG_DIFFERS: u8 = 0xd2;
+    const NOT_KEPT: u8 = 0xd3;
 
     /// Encodes the content of `UNTRUSTED`: the reason, and the members to ask.
     pub(crate) fn encode(self, membership: Option<&Membership>) -> Bytes {
-        let why = if self == Self::IsDamaged { Self::IS_DAMAGED } else { Self::DIFFERS };
+        let (why, entry) = match self {
+            Self::Differs => (Self::DIFFERS, Bytes::new()),
+            Self::IsDamaged => (Self::IS_DAMAGED, Bytes::new()),
+            Self::LogDiffers(entry) => (Self::LOG_DIFFERS, entry.to_bytes()),
+            Self::NotKept(entry) => (Self::NOT_KEPT, entry.to_bytes()),
+        };
         let members = membership.map(Layout::to_bytes).unwrap_or_default();
-        let content = [&[why], &members[..]].concat();
+        let content = [&[why], &entry[..], &members[..]].concat();
         [&crc32c::crc32c(&content).to_be_bytes()[..], &content].concat().into()
     }
 
@@ -105,12 +121,15 @@ impl DistrustReason {
         let mut content = Bytes::from(content);
         let said = content.split_off(content.len().min(4));
         let is_whole = crc32c::crc32c(&said).to_be_bytes() == content[..];
-        match said.split_first() {
-            Some((why, _)) if is_whole => {
-                let is_damaged = *why == Self::IS_DAMAGED;
-                let why = if is_damaged { Self::IsDamaged } else { Self::Differs };
-                (why, Membership::from_bytes(said.slice(1..)).ok())
-            }
+        let mut input = Input::new(said);
+        let why = u8::read(&mut input).and_then(|why| match why {
+            Self::IS_DAMAGED => Ok(Self::IsDamaged),
+            Self::LOG_DIFFERS => Layout::read(&mut input).map(Self::LogDiffers),
+            Self::NOT_KEPT => Layout::read(&mut input).map(Self::NotKept),
+            _ => Ok(Self::Differs),
+        });
+        match why {
+            Ok(why) if is_whole => (why, Membership::from_bytes(input.rest()).ok()),
             _ => (Self::Differs, None),
         }
     }
@@ -273,6 +292,18 @@ impl StateRepair {
         Ok(Some(Self { generations, map_bytes, why, members }))
     }
 
+    /// Calls `keep` if the state may have writes that the group lacks, and has not been kept in a file yet. Call this
+    /// before [`run`](Self::run). Blocks.
+    pub(crate) fn keep_state(
+        &mut self,
+        keep: impl FnOnce() -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let DistrustReason::NotKept(entry) = self.why else { return Ok(()) };
+        keep()?;
+        self.why = entry.map_or(DistrustReason::Differs, DistrustReason::LogDiffers);
+        self.generations.distrust(&self.why.encode(self.members.as_ref()))
+    }
+
     /// Replaces the state with that of another member. Requests it from `founders` (the group's founding members), and
     /// from the members that the log or `UNTRUSTED` names.
     ///
@@ -394,7 +425,14 @@ impl StateRepair {
         let at: LogId = read_answer(said).map_err(Refused::Now)?;
         // Before the transfer, check that the log can continue from `at`. A useless transfer would be costly: it can be
         // gigabytes, and slows the other member down.
-        cut_for(log, at)?;
+        match self.why {
+            // A state with that entry has all entries that the group may count on this member for.
+            DistrustReason::LogDiffers(entry) if at < entry => {
+                return Err(unfit("the state of that member is behind the group"));
+            }
+            DistrustReason::LogDiffers(_) => {}
+            _ => _ = cut_for(log, at)?,
+        }
         // Create the new LMDB file that receives the state only after that check, so that a refusal wastes no file.
         let draft = Draft::beside(&self.generations, self.map_bytes)?;
         let loaded = pull(&mut client, transfer, draft).await?;
@@ -403,8 +441,13 @@ impl StateRepair {
                 "the state of that member is not at the log index that it announced",
             ));
         }
-        fit(log, at).await?;
-        raise_vote(log, at).await?;
+        if matches!(self.why, DistrustReason::LogDiffers(_)) {
+            raise_vote(log, at).await?;
+            log.restart_after(at).await?;
+        } else {
+            fit(log, at).await?;
+            raise_vote(log, at).await?;
+        }
         if mutant(Mutant::TrustedTooEarly) {
             self.generations.trust()?;
             failpoint(Failpoint::RepairLogFits);

@@ -135,7 +135,14 @@ fn the_marker_of_an_untrusted_state_round_trips_and_if_damaged_is_read_as_diverg
     let peer = |id: u64| (id, Peer { address: format!("a:{id}"), incarnation: id });
     let voters = vec![BTreeSet::from([1, 2])];
     let members = Membership::new(voters, BTreeMap::from([1, 2].map(peer))).unwrap();
-    for why in [DistrustReason::Differs, DistrustReason::IsDamaged] {
+    let entry = log_id(crate::mvcc::LogPosition { term: 3, node: 2, index: 40 });
+    for why in [
+        DistrustReason::Differs,
+        DistrustReason::IsDamaged,
+        DistrustReason::LogDiffers(entry),
+        DistrustReason::NotKept(None),
+        DistrustReason::NotKept(Some(entry)),
+    ] {
         let said = why.encode(Some(&members));
         assert_eq!(DistrustReason::read(said.to_vec()), (why, Some(members.clone())));
         for length in 0..said.len() {

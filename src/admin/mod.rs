@@ -12,9 +12,7 @@ mod client_methods;
 
 pub use crate::client::operator::Admin;
 #[cfg(all(feature = "node", unix))]
-pub use crate::member::backup::recovery::RecoveryPurpose;
-#[cfg(all(feature = "node", unix))]
-pub use crate::node::Backup;
+pub use crate::node::{Backup, RecoveryPurpose};
 #[cfg(all(feature = "node", unix))]
 pub use crate::replica::{AnchorContents, AnchorDraft, RecordInfo, StoredGroup, Takeover};
 #[cfg(all(feature = "node", unix))]

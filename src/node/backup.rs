@@ -13,7 +13,6 @@
 use super::{Node, map_size, unless_failed};
 use crate::error::{Error, Fault, Result};
 use crate::lmdb;
-use crate::member::backup::recovery::RecoveryPurpose;
 use crate::member::backup::running_member::{self, Piece, RestoreOptions};
 use crate::member::backup::stopped_member::StoppedMember;
 use crate::raft::run_blocking;
@@ -27,6 +26,8 @@ use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
+
+pub use crate::member::backup::recovery::RecoveryPurpose;
 
 /// A backup is read and written in chunks of this size, so only one or a few chunks are in memory at a time.
 const CHUNK_BYTES: usize = 512 << 10;

@@ -28,7 +28,7 @@ mod start;
 mod waiting;
 
 pub use authenticator::{Authenticator, Login};
-pub use backup::Backup;
+pub use backup::{Backup, RecoveryPurpose};
 pub use builder::NodeBuilder;
 pub(crate) use builder::{Entrance, ReplicaStart, Start};
 pub(crate) use options::ListFunction;

@@ -506,6 +506,22 @@ fn a_backup_with_a_tail_keeps_its_byte_encoding() {
 }
 
 #[test]
+fn a_backup_that_replaces_its_group_differs_only_in_its_version() {
+    let rows = whole().windows(4).position(|bytes| bytes == b"QSNP").unwrap();
+    for (confirmed, version) in [(None, 3), (Some(3.into()), 4)] {
+        let plain = BackupOrigin { confirmed, ..origin() };
+        let header = BackupOrigin { is_replaced: true, ..plain.clone() }.header().unwrap();
+        let fields = 5..header.len() - 4;
+        assert_eq!(header[4], version);
+        assert_eq!(header[fields.clone()], plain.header().unwrap()[fields]);
+        let mut verifier = BackupVerifier::new();
+        verifier.inspect(&[&header[..], &whole()[rows..]].concat()).unwrap();
+        assert_eq!(verifier.replaced_group(), Some(plain.group));
+        assert_eq!(verifier.finish().unwrap().confirmed, confirmed);
+    }
+}
+
+#[test]
 fn unconfirmed_revisions_follow_the_first_revision_and_confirmed_ones_stay() {
     use crate::mvcc::{RestoreDirectory, RestoredState};
     let revisions_of_a = |store: Store| {

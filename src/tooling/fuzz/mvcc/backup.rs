@@ -89,7 +89,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         seed(0, "cut-off", &whole[..whole.len() - 1]),
         seed(0, "header-cut-off", &header[..header.len() - 1]),
         seed(0, "no-header", &stream),
-        seed(0, "a-newer-version", b"QBKP\x03"),
+        seed(0, "a-newer-version", b"QBKP\x05"),
         seed(0, "a-wild-length", &[&header[..21], &[0xff; 40]].concat()),
     ]
 }

@@ -1,4 +1,4 @@
-//! Members of an old group meet the group that was recovered from one of them.
+//! A recovered group replaces the old one: it stops the old members, and exceeds their tokens.
 
 use crate::kit::damage::copy;
 use crate::kit::group::Nodes;
@@ -99,4 +99,38 @@ async fn a_recovery_from_a_copy_asks_and_a_trial_at_an_old_address_stops_no_memb
     old.start_all_but(0).await;
     assert!(timeout(HEARTBEAT * 20, old.node(1).failed()).await.is_err());
     old.client(2).put("still", "works").timeout(PATIENCE).await.unwrap();
+}
+
+#[tokio::test]
+async fn tokens_and_ids_keep_rising_if_snapshots_of_all_disks_are_recovered() {
+    let take = async |group: &Nodes| {
+        let client = group.client(0);
+        let session = client.session(PATIENCE).await.unwrap();
+        let token = session.lock("billing").await.unwrap().token();
+        (token, client.ids("orders").next().await.unwrap())
+    };
+    let mut group = stopped_group().await;
+    let attic = tempfile::tempdir().unwrap();
+    let snapshot = |member: usize| attic.path().join(member.to_string());
+    (0..3).for_each(|member| copy(&group.data(member), &snapshot(member)));
+    group.start_all().await;
+    let before = take(&group).await;
+
+    let mut backups = Vec::new();
+    for member in 0..3 {
+        group.stop(member).await;
+        group.wipe(member);
+        let (mut bytes, purpose) = (Vec::new(), RecoveryPurpose::Replacement);
+        let info = Backup::for_recovery(snapshot(member), None, purpose, &mut bytes).await.unwrap();
+        backups.push((info.revision, bytes));
+    }
+    let file = attic.path().join("group.backup");
+    std::fs::write(&file, backups.into_iter().max().unwrap().1).unwrap();
+    for member in 0..3 {
+        Backup::restore(&file, group.data(member)).await.unwrap();
+    }
+    group.start_all().await;
+    let after = take(&group).await;
+    assert!(after.0 > before.0 && after.1 > before.1, "{before:?} {after:?}");
+    assert_eq!(group.client(1).get("group").await.unwrap().unwrap().value, "old");
 }

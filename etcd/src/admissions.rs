@@ -178,10 +178,18 @@ impl Admissions {
     ///
     /// The next call continues the work, also after a restart.
     pub async fn complete(&self, node: &Node) {
+        let mut has_warned = false;
         loop {
             match self.try_to_complete(node).await {
                 Ok(true) => return,
                 Ok(false) => {}
+                // Only an operator can end this refusal, as beside a member that runs with `solo`.
+                Err(error)
+                    if !has_warned && matches!(error.reason(), Reason::BadMembers { .. }) =>
+                {
+                    has_warned = true;
+                    tracing::warn!(%error, "this member does not get its vote yet");
+                }
                 Err(error) => {
                     tracing::debug!(%error, "cannot complete this member's admission yet")
                 }

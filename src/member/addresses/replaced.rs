@@ -84,7 +84,7 @@ async fn stop(local: &LocalMember, address: &str) {
     if !matches!(timeout(local.timing.election_max(), written).await, Ok(Ok(Ok(())))) {
         tracing::warn!(node = local.identity.node, "cannot write the file {REPLACED}");
     }
-    local.state.fail(replaced(local.state.dir(), &format!("the recovered one at {address}")));
+    local.state.end_with(replaced(local.state.dir(), &format!("the recovered one at {address}")));
 }
 
 fn note(group: u128) -> String {

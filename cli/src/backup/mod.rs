@@ -3,8 +3,8 @@
 //! A backup gets its name last: it is written to a temporary file, synced and verified first. So a file with the
 //! requested name is always a whole backup.
 
-mod encrypted;
 mod earlier;
+mod encrypted;
 mod pipe;
 
 use crate::anchor::copy::{self, BackupCopy};

@@ -17,7 +17,6 @@ use super::{Condition, FAILPOINTS, Plot, Run};
 use crate::book::Book;
 use crate::net::HostId;
 use crate::run::Report;
-use quorate::KeyRange;
 use quorate::anchor::AnchorSlot;
 use quorate::sim::Failpoint;
 use std::path::Path;
@@ -427,13 +426,7 @@ impl Run {
             return;
         };
         let shown = done.lock().unwrap().shown.clone();
-        // In the slowest store, a linearizable read of keys that are being written can time out.
-        let read = |client: quorate::Client| async move {
-            client.txn().await?;
-            let all = client.range(KeyRange::prefix("h"));
-            all.consistency(quorate::Consistency::Serializable).read_all().await
-        };
-        let Some((stored, _)) = self.fleet.request(host, read) else { return };
+        let Some(stored) = self.fleet.request(host, super::readers::all_keys) else { return };
         for report in shown.taken_back(&stored) {
             self.fleet.book.violation(format!("taken back: {report}"));
         }

@@ -19,7 +19,6 @@ use quorate::admin::Backup;
 use quorate::anchor::AnchorSlot;
 use quorate::sim::Failpoint;
 use quorate::testing::MemoryAnchor;
-use quorate::{Client, KeyRange};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -216,8 +215,7 @@ impl Run {
             return book.violation(format!("clone: another service has written {ack:?}"));
         }
         let Some(&host) = self.fleet.hosts().first() else { return };
-        let read = |it: Client| async move { it.range(KeyRange::prefix("h")).read_all().await };
-        let Some((stored, _)) = self.fleet.request(host, read) else { return };
+        let Some(stored) = self.fleet.request(host, super::readers::all_keys) else { return };
         for entry in stored {
             let is_other =
                 |it: &&Ack| it.revision == entry.mod_revision.get() && entry.key != it.key;

@@ -80,3 +80,12 @@ impl AnchoredWork {
         }
     }
 }
+
+/// The keys that the replicas have written, saved or not. In the slowest store, a linearizable read
+/// of keys that are being written can time out, just as a put can.
+pub async fn all_keys(client: Client) -> Result<Vec<KeyValue>, Error> {
+    // This makes the member apply all acknowledged writes.
+    _ = client.txn().await?;
+    let all = client.range(KeyRange::prefix("h")).consistency(quorate::Consistency::Serializable);
+    Ok(all.read_all().await?.0)
+}

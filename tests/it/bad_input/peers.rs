@@ -113,7 +113,7 @@ async fn a_peer_of_another_group_is_refused() {
 async fn a_peer_of_another_protocol_version_is_refused() {
     let group = LoadedGroup::start().await;
     for kind in [RPC, RAFT, SNAPSHOT] {
-        for versions in [(7, 9), (0, 0), (u16::MAX, u16::MAX), (9, 2)] {
+        for versions in [(8, 9), (0, 0), (u16::MAX, u16::MAX), (9, 2)] {
             let preamble = Preamble { versions, ..Preamble::new(kind, group.group(), 2) };
             let (mut connection, answer) = RawConnection::open(group.address(0), preamble).await;
             assert_eq!(answer.status, NO_COMMON_VERSION);

@@ -162,7 +162,7 @@ async fn a_follower_out_of_file_descriptors_refuses_clients_and_installs_its_sna
 }
 
 /// The sixth byte of a log file of a group at the newest level.
-const NEWEST_LOG_FORMAT: u8 = 7;
+const NEWEST_LOG_FORMAT: u8 = 8;
 
 fn states(data: &Path) -> usize {
     let names = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().file_name());

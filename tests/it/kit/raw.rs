@@ -40,7 +40,7 @@ pub(crate) struct Preamble {
 
 impl Preamble {
     pub(crate) fn new(kind: u8, group: u128, node: u64) -> Self {
-        Self { kind, versions: (1, 6), group, node }
+        Self { kind, versions: (1, 7), group, node }
     }
 
     pub(crate) fn bytes(self) -> Vec<u8> {

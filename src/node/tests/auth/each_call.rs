@@ -191,7 +191,7 @@ fn the_table_has_every_request_and_every_command() {
         );
         assert!(!is_command || commands.contains(&number), "command {number} is missing");
     }
-    assert_eq!((methods.len(), commands.len()), (24, 14));
+    assert_eq!((methods.len(), commands.len()), (25, 14));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

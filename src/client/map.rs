@@ -13,7 +13,7 @@ use super::answers::with_total_wait;
 use super::value::{Codec, Edit, wrong_type};
 use super::{Client, Commit, KeyTurn};
 use crate::error::{DefaultsTo, Error, Reason, Result, WorkError};
-use crate::types::{Compare, KeyRange, KeyValue, LeaseId, Op, Revision};
+use crate::types::{Compare, Consistency, KeyRange, KeyValue, LeaseId, Op, Revision};
 use bytes::Bytes;
 use futures::TryFutureExt;
 use serde::{Serialize, de::DeserializeOwned};
@@ -386,10 +386,23 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         loop {
             turn.take().await?;
             let left = || all.saturating_sub(began.elapsed());
-            let read = self.client.get(&key).timeout(left()).with_revision();
+            // Updates of one key share a save only if each builds on the unsaved value of the one
+            // before. A write checks that value, and waits for its save. Any other outcome needs a
+            // linearizable read.
+            let is_tentative = turn.follows_open_write();
+            let consistency =
+                if is_tentative { Consistency::Serializable } else { Consistency::Linearizable };
+            let read =
+                self.client.get(&key).consistency(consistency).timeout(left()).with_revision();
             let (found, read_at) = turn.during(read).await.map_err(of_all)?;
-            let (old, stored) = self.begin_edit(found.as_ref())?.unzip();
-            let new = edit(old)?;
+            let edited = self.begin_edit(found.as_ref()).and_then(|begun| {
+                let (old, stored) = begun.unzip();
+                Ok((edit(old)?, stored))
+            });
+            let (new, stored) = match edited {
+                Err(_) if is_tentative => continue,
+                edited => edited?,
+            };
             if left().is_zero() {
                 return Err(Error::new(Reason::DeadlinePassed { waited: all }));
             }
@@ -397,6 +410,9 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
                 new.as_ref().map(|new| self.encode_edit(stored.as_ref(), new)).transpose()?;
             let seen = found.as_ref().map_or(0.into(), |kv| kv.mod_revision);
             if found.as_ref().is_some_and(|kv| Some(&kv.value) == value.as_ref()) {
+                if is_tentative {
+                    continue;
+                }
                 turn.end();
                 if self.client.is_read_saved(read_at, left()).await.map_err(of_all)? {
                     return Ok((new, seen));

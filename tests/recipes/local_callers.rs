@@ -178,6 +178,25 @@ async fn updates_of_one_key_share_the_saves_of_a_slow_anchor() {
 }
 
 #[tokio::test]
+async fn an_update_does_not_refuse_because_of_an_unsaved_write_of_the_update_before_it() {
+    let anchor = MemoryAnchor::default();
+    let group = Group::builder(1).anchor(anchor.clone()).start_service(serve).await.unwrap();
+    let book_twice = async |client: Client| {
+        let seats = client.map::<u32>("seats/");
+        seats.put("free", &1).await.unwrap();
+        anchor.set_fault(Some(AnchorFault::Away));
+        let take_one = |free: Option<u32>| free.unwrap_or(0).checked_sub(1).ok_or("sold out");
+        let book =
+            |_| seats.try_update("free", move |free| Ok(Some(take_one(free)?))).into_future();
+        for booked in join_all((0..2).map(book)).await {
+            let error = booked.unwrap_err().to_string();
+            assert!(error.contains("store is not reached"), "{error}");
+        }
+    };
+    group.on(0, book_twice).await;
+}
+
+#[tokio::test]
 async fn a_process_that_keeps_a_key_busy_lets_the_others_write() {
     let group = Group::builder(1).real_time().start().await.unwrap();
     group.add_client().await.unwrap();

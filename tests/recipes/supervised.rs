@@ -221,20 +221,27 @@ async fn runs_once_after(interrupt: impl AsyncFnOnce(App)) {
     let anchor = MemoryAnchor::default();
     let group = start(Group::builder(2).anchor(anchor.clone()), spawn).await;
     group.on(0, async |client| client.put("limit", "a typo").await).await.unwrap();
-    let runs = async || {
-        let status = group.on(0, async |client| client.job_status("nightly").await).await;
-        status.unwrap().unwrap().runs
-    };
     anchor.set_fault(Some(AnchorFault::Slow(SECOND / 2)));
     group.set_clocks(SystemTime::now() + DAY).await;
-    while runs().await.is_empty() {
+    // Only a serializable read shows the start of the run before it is saved.
+    let stored = async |part: &str| {
+        let read = async |client: quorate::Client| {
+            client.range(..).consistency(quorate::Consistency::Serializable).await
+        };
+        let mut entries = group.on(0, read).await.unwrap().entries.into_iter();
+        entries.find(|entry| String::from_utf8_lossy(&entry.key).contains(part))
+    };
+    while stored("nightly/run/").await.is_none() {
         group.run_for(SECOND / 100).await;
     }
-    let winner = index_of(&runs().await[0].process);
+    let winner =
+        index_of(str::from_utf8(&stored("nightly/running/").await.unwrap().value).unwrap());
     let app = group.app(winner).await;
     group.on(winner, async |_| interrupt(app).await).await;
     group.run_for(20 * SECOND).await;
-    let outcomes = Vec::from_iter(runs().await.into_iter().map(|run| (run.attempt, run.outcome)));
+    let status = group.on(1 - winner, async |client| client.job_status("nightly").await).await;
+    let runs = status.unwrap().unwrap().runs;
+    let outcomes = Vec::from_iter(runs.into_iter().map(|run| (run.attempt, run.outcome)));
     assert_eq!(outcomes, [(1, RunOutcome::Succeeded)]);
 }
 

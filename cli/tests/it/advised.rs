@@ -137,7 +137,9 @@ fn follow_on_anchor(advice: &mut Unfollowed, service: &Service) {
     let run = |line: &str| service.run(line);
     advice.follow("config set --create mode 1", run);
     stop(service.start());
-    for line in ["anchor show", "backup file", "restore file --into-anchor"] {
+    let lines = "anchor show, get --serializable mode, backup stale --allow-stale, backup file, \
+        restore file --into-anchor";
+    for line in lines.split(", ") {
         advice.follow(line, run);
     }
     service.store.execute("UPDATE quorate_anchor SET content = substring(content FOR 20)");

@@ -20,6 +20,7 @@ use crate::util::backoff::{jitter, random};
 use crate::util::poison::IgnorePoison;
 use futures::{FutureExt, select_biased};
 use std::future::pending;
+use std::mem::take;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -43,6 +44,8 @@ pub(crate) struct KeyTurn<'a> {
     /// When the present attempt began.
     began: Instant,
     first_loss: Option<Instant>,
+    /// Whether the caller before this one still waits for the answer to its write.
+    follows_open_write: bool,
 }
 
 #[derive(Default)]
@@ -59,6 +62,8 @@ struct Pace {
     attempt: Duration,
     last_end: Option<Instant>,
     contested_for: u32,
+    /// Whether the last turn has ended before the answer to its write.
+    has_open_write: bool,
 }
 
 impl Pace {
@@ -94,7 +99,15 @@ impl<'a> KeyTurn<'a> {
     pub(crate) fn new(client: &'a Client) -> Self {
         let began = Instant::now();
         let deadline = began + client.sender().timeout();
-        Self { client, deadline, key: None, turn: None, began, first_loss: None }
+        Self {
+            client,
+            deadline,
+            key: None,
+            turn: None,
+            began,
+            first_loss: None,
+            follows_open_write: false,
+        }
     }
 
     pub(crate) fn of_key(client: &'a Client, key: &[u8]) -> Self {
@@ -141,6 +154,8 @@ impl<'a> KeyTurn<'a> {
 
     async fn begin(&mut self, turn: Turn) {
         self.turn = Some(turn);
+        self.follows_open_write =
+            self.change_pace(|pace| take(&mut pace.has_open_write)) == Some(true);
         self.began = Instant::now();
         let gap = self.change_pace(|pace| pace.next_gap(self.began)).unwrap_or_default();
         self.pause(gap.min(self.deadline.saturating_duration_since(self.began) / 8)).await;
@@ -162,7 +177,7 @@ impl<'a> KeyTurn<'a> {
     }
 
     /// Awaits `write`, whose conditions are `when`. With an anchor its answer comes only after the
-    /// save, but the next caller can read the new value before. So the turn ends as soon as the
+    /// save, but the next update can build on the new value before. So the turn ends as soon as the
     /// conditions no longer hold, which means that the write is applied or will fail.
     pub(crate) async fn during_write<T>(
         &mut self,
@@ -182,6 +197,7 @@ impl<'a> KeyTurn<'a> {
             if let Some(answer) = answered.await {
                 return answer;
             }
+            self.change_pace(|pace| pace.has_open_write = true);
             self.end();
         }
         write.await
@@ -196,6 +212,12 @@ impl<'a> KeyTurn<'a> {
         };
         // The pause grows slowly: a caller has some hundred attempts in ten seconds.
         jitter(TICK.max(first.elapsed() / 32))
+    }
+
+    /// Whether the key has just been written by a call that still waits for its save. A linearizable
+    /// read would wait for that save too. True at most once for each turn.
+    pub(crate) fn follows_open_write(&mut self) -> bool {
+        take(&mut self.follows_open_write)
     }
 
     pub(crate) fn has_key(&self) -> bool {

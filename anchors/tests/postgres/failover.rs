@@ -246,6 +246,8 @@ async fn after_a_failover_that_is_called_off_the_named_command_brings_all_data_b
         }
         promoted.promote();
         switch.move_to(&promoted);
+        // Only a renewal stamps the record with the new timeline. A put after a permit proves one.
+        sleep(PERMIT).await;
         let client = replica.client();
         let last = eventually("a put", async || client.put("on the standby", "").await).await;
         promoted.stop().await;

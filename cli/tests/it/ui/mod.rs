@@ -131,7 +131,7 @@ fn a_founder_that_waits_for_the_others_is_shown_with_the_reason() {
     let state = ui.state_with("the founder", |state| says(state, "is starting"));
     assert!(has(&state["verdict"]["text"], "Unavailable: no endpoint answers"), "{state}");
     let _second = found(1);
-    ui.verdict("all 2 members are ready");
+    ui.state_with("the group", |state| says(state, "the group has two voters"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use quorate::testing::{AnchorFault, Group, MemoryAnchor};
 use quorate::{
     Client, Compare, Consistency, Error, ErrorKind, KeyRange, Op, Reason, Result, Watch,
 };
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -168,6 +169,22 @@ async fn each_watch_of_a_client_is_held_separately_and_misses_nothing() {
             })
             .await;
         assert_eq!(*limit.get(), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_setting_that_opens_in_an_outage_does_not_begin_with_an_unsaved_value() {
+    for process in 0..4 {
+        let anchor = MemoryAnchor::default();
+        let (group, _) = seats(&anchor).await;
+        change_in_outage(&group, &anchor).await;
+        let opened = group.on(process, async |client| {
+            let mut open = pin!(client.config_with("limit", 0).open_in_outage().into_future());
+            assert!(timeout(SECOND * 8, &mut open).await.is_err());
+            anchor.set_fault(None);
+            open.await
+        });
+        assert_eq!(*opened.await.unwrap().get(), 2);
     }
 }
 

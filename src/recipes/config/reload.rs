@@ -161,9 +161,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
             };
             let Ok(page) = read().await else { return false };
             // Only a read that names its revision waits until the anchor has the value.
-            if read().at(page.revision).await.is_err_and(|error| error.reason().is_of_anchor()) {
-                return false;
-            }
+            let Ok(page) = read().at(page.revision).await else { return false };
             match page.entries.first() {
                 Some(entry) => self.take_entry(entry, None, updater).await,
                 // A new member lacks all keys until it has received the group's data.

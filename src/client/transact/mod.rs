@@ -145,8 +145,9 @@ impl Client {
                 };
                 longest = longest.max(began.elapsed());
                 // If the deadline passed during the next commit, its outcome would be unknown. So a run begins only if it
-                // has as much time as the last one took.
-                if Instant::now() + pause + began.elapsed() >= deadline {
+                // has as much time as the last one took, and enough for a commit that is slower than that one.
+                let needed = began.elapsed().max(sender.timeout() / 20);
+                if Instant::now() + pause + needed >= deadline {
                     return Err(gave_up(sender.timeout(), runs, longest, cause));
                 }
                 turn.pause(pause).await;

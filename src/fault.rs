@@ -136,6 +136,7 @@ named! {
         // Writes that wait for the anchor, and its changes.
         WritesDoNotWait, QuotaIsIgnored, SaveIgnoresRecord, WholeSaveNeedsNoRecord,
         ChangesAreDroppedFirst, SavedStateIsReadFirst, LaggingSaverDropsChanges, AppendFollowsAnySave,
+        RewriteForgetsAppends,
         // Readers that wait for the anchor.
         ReadsShowUnsaved, WatchesShowUnsaved,
         // Faults that last.

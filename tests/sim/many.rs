@@ -244,6 +244,7 @@ fn scenario_for(mutant: Mutant) -> &'static str {
         | Mutant::SavedStateIsReadFirst
         | Mutant::LaggingSaverDropsChanges
         | Mutant::AppendFollowsAnySave
+        | Mutant::RewriteForgetsAppends
         | Mutant::MovedDataStaysHidden
         | Mutant::JobStartIsNotSaved => "anchor",
         Mutant::SavedStateIsNotChecked

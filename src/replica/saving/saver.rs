@@ -273,6 +273,9 @@ impl<'a> Saver<'a> {
         let applied = rows.applied().map(|entry| self.leader.position_of(entry));
         let position = applied.unwrap_or(old.position).max(old.position);
         if let Some(rewrite) = &mut rewrite {
+            if mutant(Mutant::RewriteForgetsAppends) {
+                rewrite.rows = ChangedRows::default();
+            }
             rewrite.rows.extend(&rows);
         }
         let is_written = rewrite.as_ref().is_some_and(|rewrite| rewrite.write.has_ended());

@@ -325,3 +325,20 @@ async fn a_new_service_whose_first_replica_is_lost_before_a_save_needs_no_operat
     let replica = service.open(1).await;
     until_served(&replica).await.put("key/1", "").await.unwrap();
 }
+
+#[tokio::test]
+async fn a_replica_with_a_new_anchor_serves_readers_while_its_leader_has_none() {
+    let service = Service::new(|autopilot| autopilot);
+    let pods = service.start(3).await;
+    let (builder, ..) = service.place();
+    let autopilot = service.autopilot(3).with_anchor(MemoryAnchor::default());
+    let updated = builder.autopilot(autopilot.anchor_key(quorate_test_kit::SECRET)).await.unwrap();
+    eventually("it is a member", async || updated.member_id()).await;
+
+    let client = updated.client();
+    let mut watch = client.watch("key/1").await.unwrap();
+    let written = pods[0].replica.client().put("key/1", "new").await.unwrap();
+    assert_eq!(client.get("key/1").await.unwrap().unwrap().value, "new");
+    let changes = tokio::time::timeout(PATIENCE, watch.recv()).await.unwrap().unwrap();
+    assert_eq!(changes.revision, written);
+}

@@ -10,7 +10,7 @@ use crate::proc::tcp_packets;
 use crate::store::Result;
 use crate::table::digits;
 use clap::Args;
-use quorate::{App, Client, Tls};
+use quorate::{App, Client, Tls, Watch};
 use quorate_test_kit::{Postgres, SECRET, free_addresses};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -78,6 +78,12 @@ pub(crate) enum Caller {
         app: App,
         keys: i64,
     },
+    Get(Client),
+    /// The operation lasts from the start of a put until its event has arrived.
+    Event {
+        client: Client,
+        watch: Watch,
+    },
     Database {
         client: tokio_postgres::Client,
         take: Statement,
@@ -107,23 +113,33 @@ impl Caller {
         Ok(Self::Database { client, take, release, _io })
     }
 
-    async fn operate(&self, name: i64) -> Result {
+    async fn operate(&mut self, name: i64) -> Result<Duration> {
+        let start = Instant::now();
         match self {
             Self::App(app) => app.lock(format!("customer/{name}")).await?.release().await?,
             Self::Put { app, keys } => {
                 app.client().put(key(fastrand::i64(0..*keys)), value()).await?;
             }
+            Self::Get(client) => _ = client.get(key(name)).await?.ok_or("the key is missing")?,
+            Self::Event { client, watch } => {
+                let client = client.clone();
+                let put = tokio::spawn(async move { client.put(key(name), value()).await });
+                watch.recv().await?;
+                let took = start.elapsed();
+                put.await??;
+                return Ok(took);
+            }
             Self::Database { client, take, release, .. } => {
-                while client.execute(take, &[&name]).await? == 0 {
+                while client.execute(&*take, &[&name]).await? == 0 {
                     sleep(ROW_PAUSE).await;
                 }
-                client.execute(release, &[&name]).await?;
+                client.execute(&*release, &[&name]).await?;
             }
             Self::Update { client, statement, .. } => {
-                client.execute(statement, &[&value()]).await?;
+                client.execute(&*statement, &[&value()]).await?;
             }
         }
-        Ok(())
+        Ok(start.elapsed())
     }
 }
 
@@ -131,13 +147,11 @@ pub(crate) async fn measure(callers: Vec<Caller>, load: AppLoad) -> Result<AppFi
     let sent_before = tcp_packets();
     let began = Instant::now();
     let mut tasks = JoinSet::<Result<Vec<f64>>>::new();
-    for (index, caller) in (0..).zip(callers) {
+    for (index, mut caller) in (0..).zip(callers) {
         tasks.spawn(async move {
             let mut times = Vec::new();
             while times.is_empty() || began.elapsed() < Duration::from_millis(load.run_ms) {
-                let start = Instant::now();
-                caller.operate(index % load.names).await?;
-                times.push(start.elapsed().as_secs_f64() * 1e3);
+                times.push(caller.operate(index % load.names).await?.as_secs_f64() * 1e3);
             }
             Ok(times)
         });
@@ -155,7 +169,7 @@ pub(crate) async fn measure(callers: Vec<Caller>, load: AppLoad) -> Result<AppFi
 async fn in_database(server: &Postgres, lock: [&str; 2], load: AppLoad) -> Result<AppFigures> {
     let mut callers = Vec::new();
     for _ in 0..load.callers {
-        let caller = Caller::connect(server, lock).await?;
+        let mut caller = Caller::connect(server, lock).await?;
         // The first statements of a connection fill its caches, which a pool has done before.
         caller.operate(0).await?;
         callers.push(caller);
@@ -192,6 +206,8 @@ pub(crate) struct Replicas {
     /// Raft's leader comes last.
     pub(crate) children: Vec<Child>,
     pub(crate) client: Client,
+    /// A remote client of the first child.
+    pub(crate) at_follower: Client,
 }
 
 impl Replicas {
@@ -228,14 +244,16 @@ impl Replicas {
             replica.ask::<AppFigures>(warm_up).await?;
         }
         let mut replicas = Vec::new();
-        for mut replica in children {
-            replicas.push((replica.ask::<AppFigures>(warm_up).await?.is_at_leader, replica));
+        for (mut replica, address) in children.into_iter().zip(&addresses) {
+            let leads = replica.ask::<AppFigures>(warm_up).await?.is_at_leader;
+            replicas.push((leads, replica, address));
         }
-        replicas.sort_by_key(|(leads, _)| *leads);
-        let client = Client::builder().endpoints(&addresses).tls(Tls::secret(secret));
+        replicas.sort_by_key(|(leads, ..)| *leads);
+        let client = || Client::builder().tls(Tls::secret(secret.clone()));
         Ok(Self {
-            children: replicas.into_iter().map(|(_, replica)| replica).collect(),
-            client: client.connect().await?,
+            at_follower: client().endpoints([replicas[0].2]).connect().await?,
+            children: replicas.into_iter().map(|(_, replica, _)| replica).collect(),
+            client: client().endpoints(&addresses).connect().await?,
         })
     }
 

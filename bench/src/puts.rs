@@ -5,7 +5,8 @@
 //! fills the anchor. In each round, each row gets its load in turn. A ratio is that of a row to the
 //! first row of its section, in the same round.
 //!
-//! A second group has no anchor. It shows Raft's share of a put, and whether saves slow locks.
+//! A second group has no anchor. It shows Raft's share of a put, and whether saves slow locks,
+//! reads and watches.
 
 use crate::child::Child;
 use crate::etcd::server as etcd;
@@ -109,6 +110,8 @@ const MANY: &str = "64 callers, spread over the members";
 const UNANCHORED: &str = "without an anchor";
 const LOCK: &str = "a lock and its release";
 const BUSY_LOCK: &str = "the same beside a busy writer";
+const READ: &str = "a remote read of a saved key";
+const EVENT: &str = "from a remote put to its event";
 
 impl Sides {
     async fn round(&mut self, rows: &mut Rows, keys: i64, run_ms: u64) -> Result {
@@ -145,6 +148,15 @@ impl Sides {
                 error = keep_writing(&group.client) => return Err(error.into()),
             };
             rows.add(BUSY_LOCK, name, figures);
+        }
+        for (name, group) in &groups {
+            let get = Caller::Get(group.at_follower.clone());
+            rows.add(READ, name, measure(vec![get], lock).await?);
+        }
+        for (name, group) in &groups {
+            let client = group.at_follower.clone();
+            let event = Caller::Event { watch: client.watch(key(0)).await?, client };
+            rows.add(EVENT, name, measure(vec![event], lock).await?);
         }
         Ok(())
     }

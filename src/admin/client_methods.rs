@@ -60,7 +60,8 @@ impl Client {
     ///
     /// - [`Reason::NotCaughtUp`](crate::Reason::NotCaughtUp) if the learner has not caught up before the timeout. Call again.
     /// - [`Reason::MemberNotFound`](crate::Reason::MemberNotFound) if there is no member with this id.
-    /// - [`Reason::BadMembers`](crate::Reason::BadMembers) if a member runs with `solo`. Restart it with `join`.
+    /// - [`Reason::BadMembers`](crate::Reason::BadMembers) if a member runs with `solo`, or with `form` and only its own address.
+    ///   Restart it with `join`.
     /// - [`Reason::QuorumAtRisk`](crate::Reason::QuorumAtRisk) if the voters that answer would no longer be a majority.
     /// - [`Reason::MembersAreChanging`](crate::Reason::MembersAreChanging) if another change is in progress. Call again.
     ///

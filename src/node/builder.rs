@@ -362,6 +362,14 @@ impl NodeBuilder {
         self
     }
 
+    /// For quorate's own programs, and no part of the API: a group gets further voters although
+    /// its only founder still runs with `form`, because etcd's tools grow a cluster in that way.
+    #[doc(hidden)]
+    pub fn grow_as_etcd(mut self) -> Self {
+        self.0.code.grows_as_etcd = true;
+        self
+    }
+
     /// For quorate's own programs, and no part of the API: `solo` and `form` take `first` in place
     /// of the clock.
     #[doc(hidden)]
@@ -520,7 +528,8 @@ impl NodeBuilder {
     pub async fn form<A: Into<String>>(self, members: impl IntoIterator<Item = A>) -> Result<Node> {
         let members: Vec<String> = members.into_iter().map(Into::into).collect();
         let (own, members) = (self.0.own_address()?, address::parse_list(&members)?);
-        let founders = Founders::new(self.0.name(), members, &own)?;
+        let mut founders = Founders::new(self.0.name(), members, &own)?;
+        founders.runs_alone = founders.addresses.len() == 1 && !self.0.code.grows_as_etcd;
         if self.0.listen.is_none() && founders.addresses.len() > 1 {
             return Err(self.0.needs_address());
         }
@@ -572,11 +581,15 @@ impl NodeBuilder {
     /// # };
     /// # let [first, second] = [free()?, free()?].map(|address| address.to_string());
     ///
-    /// let founder = Node::builder(dir.path().join("1")).listen(&first).form([&first]).await?;
+    /// let founder = || Node::builder(dir.path().join("1")).listen(&first);
+    /// let alone = founder().form([&first]).await?;
     /// let node = Node::builder(dir.path().join("2")).listen(&second).join([&first]).await?;
     /// node.ready().await?;
     ///
-    /// node.client().promote_member(node.id()).await?;
+    /// // With only its own address, the founder would begin a second group after a loss of its disk.
+    /// alone.shutdown().await?;
+    /// let founder = founder().join([&second]).await?;
+    /// founder.client().promote_member(node.id()).await?;
     /// let members = node.client().members().await?;
     /// assert!(members.len() == 2 && members.iter().all(|member| member.is_voter));
     /// # drop(founder);

@@ -162,8 +162,9 @@ pub enum Alarm {
     ReplicaLost,
     /// The leader renews its permit in another store than the one that this replica reads.
     StoresDiffer,
-    /// This member runs with the option `solo`, although its group has other voters. After a loss of
-    /// its directory it would found a second group. Restart it with `join` in place of `solo`.
+    /// This member runs with the option `solo`, or with `form` and only its own address, although its
+    /// group has other voters. After a loss of its directory it would found a second group. Restart
+    /// it with `join` in place of that option.
     StillSolo,
     /// The group's secret is easy to guess, or looks like a path. [Change it](crate::_docs::tls).
     WeakSecret,
@@ -294,9 +295,9 @@ impl fmt::Display for Alarm {
                  good instead, wait for one permit, and run `quorate anchor end-wait`",
             ),
             Self::StillSolo => f.write_str(
-                "the member runs with `solo` in a group of several voters, and would found a second \
-                 group after a loss of its disk: restart it with `join` and the other members' \
-                 addresses in place of `solo`",
+                "the member runs with `solo`, or with `form` and only its own address, in a group of \
+                 several voters, and would found a second group after a loss of its disk: restart \
+                 it with `join` and the other members' addresses in place of that option",
             ),
             Self::WeakSecret => f.write_str(
                 "the group's secret is easy to guess, or looks like a path: change it to the output \

@@ -440,8 +440,12 @@ async fn a_data_directory_is_usable_after_a_cancelled_start_backup_or_restore() 
 /// before.
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_that_are_cancelled_and_retried_take_effect_once() {
-    let setup = Setup::start().await;
-    let (dir, seed) = (tempfile::tempdir().unwrap(), setup.group.addresses[0].clone());
+    let (dir, seeds) = (tempfile::tempdir().unwrap(), addresses(2));
+    let seed = seeds[0].clone();
+    let founder = || Node::builder(dir.path().join("founder")).heartbeat(HEARTBEAT).listen(&seed);
+    founder().form([&seed]).await.unwrap().shutdown().await.unwrap();
+    let founder = founder().join(&seeds).await.unwrap();
+    let clients = [founder.client(), Client::connect([&seed]).await.unwrap()];
     let join = async |name: String| {
         let (data, address) = (dir.path().join(name), addresses(1).remove(0));
         let builder = || Node::builder(&data).heartbeat(HEARTBEAT).listen(&address);
@@ -449,7 +453,7 @@ async fn membership_changes_that_are_cancelled_and_retried_take_effect_once() {
         node.ready().await.unwrap();
         node
     };
-    for (turn, client) in setup.clients.iter().enumerate() {
+    for (turn, client) in clients.iter().enumerate() {
         let first = join(format!("first {turn}")).await;
         let members = client.members().await.unwrap();
         assert_eq!(members.len(), 2, "the repeated joins have added several members: {members:?}");
@@ -465,7 +469,7 @@ async fn membership_changes_that_are_cancelled_and_retried_take_effect_once() {
         assert_eq!(client.members().await.unwrap().len(), 1);
         client.put("k", "v").await.unwrap();
     }
-    setup.stop().await;
+    founder.shutdown().await.unwrap();
 }
 
 /// Founders whose `form` is dropped and repeated still found exactly one group.

@@ -1,4 +1,4 @@
-//! A group grows from a member that was started with `solo`.
+//! A group grows from one member, which was started with `solo` or with only its own address.
 
 use crate::kit::{HEARTBEAT, PATIENCE, addresses, until};
 use quorate::admin::Alarm;
@@ -76,6 +76,27 @@ async fn a_solo_member_takes_learners_and_refuses_voters() {
     first.shutdown().await.unwrap();
     let error = hosts.without_port(0).solo().await.unwrap_err();
     assert!(error.to_string().contains("listen()"), "{error}");
+}
+
+#[tokio::test]
+async fn a_member_with_only_its_own_address_is_treated_like_a_solo_one() {
+    let hosts = Hosts::new();
+    let form = async || hosts.builder(0).form(&hosts.addresses[..1]).await.unwrap();
+    let first = form().await;
+    let (second, third) = (hosts.join(1).await, hosts.join(2).await);
+    let client = second.client();
+    assert_names_join(&client.promote_member(second.id()).await.unwrap_err(), &hosts.addresses[1]);
+    assert!(!is_still_solo(&first));
+
+    first.shutdown().await.unwrap();
+    let first = hosts.join(0).await;
+    first.client().promote_member(second.id()).timeout(PATIENCE).await.unwrap();
+    first.shutdown().await.unwrap();
+    let first = form().await;
+    until("the alarm is raised", || is_still_solo(&first)).await;
+    client.admin().move_leader(second.id()).timeout(PATIENCE).await.unwrap();
+    let refused = client.promote_member(third.id()).timeout(PATIENCE).await;
+    assert_names_join(&refused.unwrap_err(), &hosts.addresses[1]);
 }
 
 #[tokio::test]

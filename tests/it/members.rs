@@ -449,15 +449,17 @@ async fn idle_clients_follow_when_each_member_is_replaced_and_shut_down() {
 
 #[tokio::test]
 async fn idle_clients_follow_when_their_member_is_killed_before_their_regular_check() {
-    let mut single = Nodes::start(1).await;
-    let stays_longer = Newcomer::new();
-    let known = stays_longer.join(&single.addresses).await;
-    let client = Client::connect(&single.addresses).await.unwrap();
-    let newcomer = Newcomer::new();
-    let new = newcomer.join(&single.addresses).await;
-    let replace = async || new.client().replace_member(single.node(0).id()).with(new.id()).await;
+    let (founder, stays_longer, newcomer) = (Newcomer::new(), Newcomer::new(), Newcomer::new());
+    let seeds = [founder.address.clone()];
+    let first = founder.builder().form(&seeds).await.unwrap();
+    let known = stays_longer.join(&seeds).await;
+    first.shutdown().await.unwrap();
+    let first = founder.join(std::slice::from_ref(&stays_longer.address)).await;
+    let client = Client::connect(&seeds).await.unwrap();
+    let new = newcomer.join(&seeds).await;
+    let replace = async || new.client().replace_member(first.id()).with(new.id()).await;
     quorate_test_kit::eventually("the replacement", replace).await;
-    single.drop_node(0);
+    drop(first);
     // A request would make the client look for members, so the test cannot poll.
     sleep(std::time::Duration::from_secs(3)).await;
     drop(known);

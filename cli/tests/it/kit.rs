@@ -296,6 +296,13 @@ impl Group {
         self.wait_until_ready(at);
     }
 
+    /// Starts a founder again with `join` in place of `form`.
+    pub fn restart_with_join(&mut self, at: usize) {
+        self.members[at].options["form"] = Value::Null;
+        self.members[at].options["join"] = json!(self.addresses());
+        self.restart(at);
+    }
+
     /// Stops all members, and starts them again with certificates.
     pub fn restart_with_tls(&mut self) {
         let all = 0..self.members.len();

@@ -131,6 +131,8 @@ fn promote_waits_for_a_learner_and_remove_keeps_the_last_voter() {
     let mut group = Group::start(1);
     let at = group.join();
     let (founder, learner) = (group.members[0].id, group.members[at].id.to_string());
+    group.run(&["promote", &learner]).exits(6, "QUORATE_JOIN=");
+    group.restart_with_join(0);
     group.kill(at);
     wait_for("the silence of the learner", || {
         let members = group.run(&["members", "--json"]).ok().json();

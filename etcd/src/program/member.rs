@@ -60,8 +60,8 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let names_users = flags.switch("client-cert-auth")?;
     let NodeSettings { builder, members, joins, peer_url, peer_hosts } =
         NodeSettings::new(flags, &client_urls)?;
-    // etcd's clients and tools expect that a new cluster is at revision 1.
-    let builder = builder.revisions_without_clock();
+    // etcd's clients and tools expect that a new cluster is at revision 1, and grows without a restart.
+    let builder = builder.revisions_without_clock().grow_as_etcd();
     client_urls.extend(Url::list(flags, "listen-client-http-urls")?);
     check_certificates_apply(flags, &client_urls, &peer_url)?;
     // Check the ports and certificates first, so that a wrong flag leaves no data directory behind.

@@ -31,7 +31,8 @@ async fn the_health_service_answers_as_that_of_etcd_and_needs_no_login() {
 async fn a_learner_is_alive_and_becomes_ready_with_its_promotion() {
     let [first, second] = [0; 2].map(|_| tempfile::tempdir().unwrap());
     let [seed, own] = [0; 2].map(|_| format!("127.0.0.1:{}", free_port()));
-    let voter = Node::builder(first.path()).listen(&seed).form([&seed]).await.unwrap();
+    let voter = Node::builder(first.path()).listen(&seed).grow_as_etcd();
+    let voter = voter.form([&seed]).await.unwrap();
     let node = Node::builder(second.path()).listen(&own).join([&seed]).await.unwrap();
     let learner = Embedded::serve(node, second).await;
     let answers = async |path: &str, code, text: &str| {

@@ -105,7 +105,8 @@ pub(crate) struct Founders {
     first_revision: FirstRevision,
     /// Why this founder's options may found no group without data.
     pub(crate) refusal: Option<Error>,
-    is_solo: bool,
+    /// See [`BootstrapState::runs_alone`].
+    pub(crate) runs_alone: bool,
 }
 
 impl Founders {
@@ -148,13 +149,13 @@ impl Founders {
             restored: None,
             first_revision: FirstRevision::OfState,
             refusal: None,
-            is_solo: false,
+            runs_alone: false,
         }
     }
 
     /// The list for a group of one that was started with `solo`. Its only founder has an empty address.
     pub(crate) fn alone(name: &str) -> Self {
-        Self { is_solo: true, ..Self::with(name, vec![String::new()], String::new()) }
+        Self { runs_alone: true, ..Self::with(name, vec![String::new()], String::new()) }
     }
 
     /// The founders of an existing group, from its founding record.
@@ -351,10 +352,10 @@ impl BootstrapState {
         self.founding().is_some_and(|founding| founding.base.is_some())
     }
 
-    /// Whether this process was started with `solo`. On an empty directory it would found a group
-    /// without asking anyone.
-    pub(crate) fn runs_solo(&self) -> bool {
-        self.founders.is_solo
+    /// Whether this process was started with `solo`, or with `form` and only its own address. On an
+    /// empty directory it would found a group without asking anyone.
+    pub(crate) fn runs_alone(&self) -> bool {
+        self.founders.runs_alone
     }
 
     /// Whether this member joined after the group was founded.

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`changes`] | the leader decides on a requested change, and proposes it |
 //! | [`reachable`] | the leader checks the address of a joining node |
-//! | [`solo`] | the leader refuses a new voter beside a member that runs with `solo` |
+//! | [`solo`] | the leader refuses a new voter beside a member that would found a group alone |
 //! | [`tasks`] | background tasks that finish incomplete changes, and that stop a removed member |
 
 pub(crate) mod changes;

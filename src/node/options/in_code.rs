@@ -26,6 +26,7 @@ pub(crate) struct CodeOptions {
     /// The name that the program has given to its `App`.
     pub(crate) service: Option<String>,
     pub(crate) first_revision: FirstRevision,
+    pub(crate) grows_as_etcd: bool,
     /// The option `snapshot_every` overrides a part of this.
     pub(crate) retention: Retention,
     /// The option `hold_format_level` overrides a part of this.

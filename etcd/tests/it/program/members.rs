@@ -209,7 +209,7 @@ async fn a_member_that_was_down_trusts_a_leader_whose_host_was_added_meanwhile()
 async fn only_root_adds_a_voter_to_embedded_members_under_authentication() {
     let [one, other] = [0; 2].map(|_| tempfile::tempdir().unwrap());
     let [seed, address] = [0; 2].map(|_| format!("127.0.0.1:{}", free_port()));
-    let founder = Node::builder(&one).listen(&seed).form([&seed]).await.unwrap();
+    let founder = Node::builder(&one).listen(&seed).grow_as_etcd().form([&seed]).await.unwrap();
     founder.ready().await.unwrap();
     let first = Embedded::serve(founder, one).await;
     let role = AccessRole::new("operators").allow(Permission::Operate);

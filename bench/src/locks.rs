@@ -156,9 +156,12 @@ pub(crate) async fn measure(callers: Vec<Caller>, load: AppLoad) -> Result<AppFi
             Ok(times)
         });
     }
-    let mut times = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
+    let of_callers = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
+    // Only the measured times count, because the caller of an event also waits for its put.
+    let rate = |times: &Vec<f64>| times.len() as f64 * 1e3 / times.iter().sum::<f64>();
+    let per_second = of_callers.iter().map(rate).sum();
+    let mut times = of_callers.concat();
     let operations = times.len();
-    let per_second = operations as f64 / began.elapsed().as_secs_f64();
     let sent = tcp_packets().zip(sent_before).map(|(now, before)| now - before);
     let packets = sent.map(|it| it as f64 / operations as f64);
     times.sort_by(f64::total_cmp);

@@ -20,8 +20,12 @@ pub(super) async fn keep_unless_continued(
         return Ok(());
     }
     let (suffix, what) = match Backup::inspect(file).await {
-        Ok(earlier) if new.continues(&earlier) => return Ok(()),
+        // Only the same id counts. The successor of a group in its anchor may lack the data, as
+        // after `accept-loss` or the restore of an older backup.
         Ok(earlier) if earlier.group == new.group => {
+            if earlier.revision <= new.revision {
+                return Ok(());
+            }
             (hex(earlier.group), "has a later revision than the group".to_owned())
         }
         Ok(earlier) => (hex(earlier.group), "is the backup of another group".to_owned()),

@@ -213,6 +213,7 @@ async fn a_user_with_the_permission_accepts_the_loss_of_saved_writes() {
     service.run("anchor accept-loss").exits(0, "without data");
     let replica = service.start();
     service.run("get mode").exits(3, "no key");
+    service.run("backup file --force").exits(0, "is kept as");
     stop(replica);
     service.store.stop().await;
 }

@@ -314,6 +314,10 @@ impl CatchUp<'_> {
             is_unknown |= error.may_have_applied();
             if !error.is_retryable() {
                 drop(bar);
+                // The arguments were checked before, so the group has found the change unsafe.
+                if matches!(error.reason(), Reason::BadMembers { .. }) {
+                    return Err(Failure::from(error).with_exit(Exit::Refused));
+                }
                 return Err(explain_refusal(error, self.client, connection).await);
             }
             if began.elapsed() >= self.wait {

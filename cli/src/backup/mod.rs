@@ -340,8 +340,8 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
         None => {
             steps.push(format!("{start} `form` with only its own address."));
             steps.push(
-                "Start the other members with empty directories and `join`, and run `quorate \
-                 promote` for each. Then replace `form` by `join` on this one too."
+                "Start the other members with empty directories and `join`. Restart this one with \
+                 `join` in place of `form`, and then run `quorate promote` for each of them."
                     .to_owned(),
             );
         }

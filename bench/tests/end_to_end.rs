@@ -205,7 +205,7 @@ fn puts_are_measured_with_a_small_state_and_with_one_that_nearly_fills_the_ancho
     let dir = tempfile::tempdir().unwrap();
     let line = ["puts", "--rounds=1", "--run-ms=200", "--wal-puts=1", "--data=data"];
     let table = String::from_utf8(run(dir.path(), &line).stdout).unwrap();
-    assert_eq!(table.matches("x (").count(), 18, "{table}");
+    assert_eq!(table.matches("x (").count(), 26, "{table}");
     assert_eq!(table.matches("WAL for a put").count(), 2, "{table}");
     let largest = table.rsplit("a state of ").next().unwrap().split(' ').next().unwrap();
     assert!(largest.parse::<u32>().unwrap() > 7000, "{table}");

@@ -122,11 +122,8 @@ impl Caller {
             }
             Self::Get(client) => _ = client.get(key(name)).await?.ok_or("the key is missing")?,
             Self::Event { client, watch } => {
-                let client = client.clone();
-                let put = tokio::spawn(async move { client.put(key(name), value()).await });
-                watch.recv().await?;
-                let took = start.elapsed();
-                put.await??;
+                let event = async { watch.recv().await.map(|_| start.elapsed()) };
+                let (took, _) = tokio::try_join!(event, client.put(key(name), value()))?;
                 return Ok(took);
             }
             Self::Database { client, take, release, .. } => {

@@ -38,29 +38,6 @@ pub struct BackupInfo {
     pub state_hash: u128,
 }
 
-impl BackupInfo {
-    /// Whether this backup is a later one of the same group (cluster) as `earlier`. A group that has
-    /// recovered through its anchor (external store) counts as the same, although it has a new id.
-    ///
-    /// ```
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let dir = tempfile::tempdir()?;
-    /// # let node = quorate::Node::builder(dir.path()).solo().await?;
-    /// let earlier = node.backup(Vec::new()).await?;
-    /// node.client().put("greeting", "hello").await?;
-    /// let later = node.backup(Vec::new()).await?;
-    /// assert!(later.continues(&earlier) && !earlier.continues(&later));
-    /// # Ok(()) }
-    /// ```
-    #[must_use]
-    pub fn continues(&self, earlier: &Self) -> bool {
-        // A recovery through an anchor keeps the exclusive or of the two halves of the id.
-        let family = |group: u128| (group >> 64) as u64 ^ group as u64;
-        family(self.group) == family(earlier.group) && self.revision >= earlier.revision
-    }
-}
-
 /// The result of [`Backup::restore`](crate::admin::Backup::restore).
 ///
 /// ```
@@ -84,28 +61,4 @@ pub struct Restored {
     pub backup: BackupInfo,
     /// The hash of the restored state, before the founders give it its first revision.
     pub state_hash: u128,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_backup_continues_those_of_its_group_and_of_its_predecessors_in_an_anchor() {
-        let backup = |high: u128, low: u128, revision: u64| BackupInfo {
-            group_name: String::new(),
-            group: high << 64 | low,
-            revision: revision.into(),
-            compact_revision: 0.into(),
-            keys: 0,
-            leases: 0,
-            bytes: 0,
-            state_hash: 0,
-        };
-        let earlier = backup(7, 9, 100);
-        assert!(backup(7, 9, 100).continues(&earlier));
-        assert!(backup(3, 3 ^ 7 ^ 9, 200).continues(&earlier));
-        assert!(!backup(3, 4, 200).continues(&earlier));
-        assert!(!backup(7, 9, 99).continues(&earlier));
-    }
 }

@@ -7,6 +7,8 @@
 //!           ++ snapshot: "QSNP" …, up to its trailer, and nothing after it
 //! ```
 //!
+//! It has no history, which a restore would drop. Backups of releases up to 0.2.0 have one.
+//!
 //! Version 2 has [`BackupOrigin::confirmed`] as a `u64` after the name. A backup without that
 //! revision is written as version 1, so that all releases can read it. A backup with it is *stale*:
 //! the group may have acknowledged writes that it lacks. Versions 3 and 4 have the fields of 1 and 2,
@@ -117,7 +119,7 @@ pub(crate) struct BackupReader {
 impl BackupReader {
     /// Creates a reader. The view must have no changes that are only in memory and not yet flushed to disk.
     pub(crate) fn new(view: View, origin: &BackupOrigin) -> Result<Self, Fault> {
-        let (header, rows) = (Some(origin.header()?), SnapshotReader::new(view));
+        let (header, rows) = (Some(origin.header()?), SnapshotReader::without_history(view));
         Ok(Self { header, rows, verifier: BackupVerifier::new() })
     }
 

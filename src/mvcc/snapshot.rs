@@ -24,7 +24,8 @@
 //!                                                            └─ refusal: the error, its byte offset, and its row
 //! ```
 //!
-//! A [backup](super::backup) is the same stream with an additional header in front.
+//! A [backup](super::backup) is such a stream with an additional header in front, and [without
+//! history](SnapshotReader::without_history).
 //!
 //! Invariants
 //! - The table `meta` is sent last, so that a partly loaded directory has no head and cannot be opened.
@@ -34,11 +35,14 @@
 //!   than the previous one.
 //! - Once the parser has returned an error (a *refusal*), all later calls fail too.
 
-use super::records::{LargeValue, Table, TableRow, Tombstone};
+use super::dedup::ClientRow;
+use super::head::Head;
+use super::records::{Image, KeyChange, LargeValue, MetaRow, Table, TableRow, Tombstone, content};
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables, check_row};
 use super::verify::{VERIFIED_BYTES, check_count, check_links};
 use super::view::View;
+use crate::api::Position;
 use crate::codec::layout::Layout;
 use crate::error::{Fault, Reason};
 use crate::lmdb;
@@ -66,10 +70,34 @@ pub(crate) struct SnapshotReader {
     view: View,
     /// The part of the stream to encode next, after the bytes that are buffered in `ready`.
     next: Next,
-    ready: BytesMut,
+    ready: EncodedRows,
+    /// Set for a stream without history: its head, which lacks the rows that were left out so far.
+    reduced_head: Option<Head>,
+}
+
+/// The encoded bytes that the caller has not taken yet, and the totals of the whole stream.
+#[derive(Debug)]
+struct EncodedRows {
+    bytes: BytesMut,
     rows: u64,
     /// The checksum of all bytes so far.
     sum: u32,
+}
+
+impl EncodedRows {
+    fn add(&mut self, table: Table, key: &[u8], row: &[u8]) {
+        let begin = self.bytes.len();
+        write_row(table, key, row, &mut self.bytes);
+        self.sum = crc32c::crc32c_append(self.sum, &self.bytes[begin..]);
+        self.rows += 1;
+    }
+
+    fn add_trailer(&mut self) {
+        let mut trailer = vec![TRAILER];
+        self.rows.write(&mut trailer);
+        crc32c::crc32c_append(self.sum, &trailer).write(&mut trailer);
+        self.bytes.extend_from_slice(&trailer);
+    }
 }
 
 #[derive(Debug)]
@@ -85,10 +113,18 @@ impl SnapshotReader {
     /// Creates a reader. All data of the view must be flushed to disk, because the reader ignores changes in memory.
     pub(crate) fn new(view: View) -> Self {
         assert!(view.is_flushed(), "a snapshot needs a view of flushed data");
-        let mut ready = BytesMut::from(&MAGIC[..]);
-        ready.extend_from_slice(&[VERSION]);
-        let sum = crc32c::crc32c(&ready);
-        Self { view, next: Next::Rows(0, Bound::Unbounded, 0), ready, rows: 0, sum }
+        let mut bytes = BytesMut::from(&MAGIC[..]);
+        bytes.extend_from_slice(&[VERSION]);
+        let ready = EncodedRows { rows: 0, sum: crc32c::crc32c(&bytes), bytes };
+        Self { view, next: Next::Rows(0, Bound::Unbounded, 0), ready, reduced_head: None }
+    }
+
+    /// Like [`new`](Self::new), for a stream in which no deleted or replaced value appears. It has
+    /// the marker of a restored state in place of the history. It also lacks the answers that are
+    /// kept for clients, because they can contain such values.
+    pub(super) fn without_history(view: View) -> Self {
+        let head = Head { compact_revision: view.revision(), clients: 0, ..*view.head() };
+        Self { reduced_head: Some(head), ..Self::new(view) }
     }
 
     /// The store (the state on disk) from which the snapshot is read.
@@ -99,17 +135,17 @@ impl SnapshotReader {
     /// The next piece of the stream. It has `bytes_max` bytes unless it is the last one. `None` at the end.
     pub(crate) fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
         assert!(bytes_max > 0, "a piece has at least one byte");
-        while self.ready.len() < bytes_max {
+        while self.ready.bytes.len() < bytes_max {
             match std::mem::replace(&mut self.next, Next::Nothing) {
                 Next::Rows(table, after, seen) => {
                     self.next = self.read_rows(table, &after, seen, bytes_max)?;
                 }
-                Next::Trailer => self.write_trailer(),
+                Next::Trailer => self.ready.add_trailer(),
                 Next::Nothing => break,
             }
         }
-        let length = self.ready.len().min(bytes_max);
-        Ok((length > 0).then(|| self.ready.split_to(length).freeze()))
+        let length = self.ready.bytes.len().min(bytes_max);
+        Ok((length > 0).then(|| self.ready.bytes.split_to(length).freeze()))
     }
 
     /// Encodes rows until `ready` has `bytes_max` bytes or the table ends. Returns where the stream continues.
@@ -121,23 +157,43 @@ impl SnapshotReader {
         bytes_max: usize,
     ) -> Result<Next, Fault> {
         let Some(table) = Table::ALL.get(index).copied() else { return Ok(Next::Trailer) };
-        let Self { view, ready, rows, sum, .. } = self;
+        let Self { view, ready, reduced_head, .. } = self;
+        if let Some(head) = reduced_head
+            && matches!(table, Table::Tombstones | Table::Events | Table::History)
+        {
+            if table == Table::Events {
+                let at = tables::position_key(Position::start_of(head.revision));
+                KeyChange::restore().with_encoded(&at, |marker| ready.add(table, &at, marker));
+            }
+            return Ok(Next::Rows(index + 1, Bound::Unbounded, 0));
+        }
         let state = view.reader();
         let start = after.as_ref().map(|key| &key[..]);
         for row in state.tables.range(state.txn, table, start, Bound::Unbounded)? {
             let (key, row) = row?;
             seen += 1;
-            if !is_needed(view, table, key, row)? {
+            let is_needed = match (&mut *reduced_head, table) {
+                (None, _) => is_needed(view, table, key, row)?,
+                (Some(_), Table::Values) => is_current_value(view, key, row)?,
+                (Some(head), Table::Dedup) => {
+                    let id = tables::parse_client_key(key).ok_or_else(|| table.corrupt(key))?;
+                    head.subtract(ClientRow::decode(key, row)?.hash(id));
+                    false
+                }
+                (Some(head), Table::Meta) if key == Head::KEY => {
+                    head.with_encoded(key, |row| ready.add(table, key, row));
+                    false
+                }
+                (Some(_), _) => true,
+            };
+            if !is_needed {
                 continue;
             }
             // Check before sending. Otherwise only the receiver would notice a damaged row, and this member would not
             // learn about its damaged disk.
             check_row(table, key, row)?;
-            let begin = ready.len();
-            write_row(table, key, row, ready);
-            *sum = crc32c::crc32c_append(*sum, &ready[begin..]);
-            *rows += 1;
-            if ready.len() >= bytes_max {
+            ready.add(table, key, row);
+            if ready.bytes.len() >= bytes_max {
                 return Ok(Next::Rows(index, Bound::Excluded(key.to_vec()), seen));
             }
         }
@@ -145,13 +201,14 @@ impl SnapshotReader {
         check_count(&state, table, seen)?;
         Ok(Next::Rows(index + 1, Bound::Unbounded, 0))
     }
+}
 
-    fn write_trailer(&mut self) {
-        let mut trailer = vec![TRAILER];
-        self.rows.write(&mut trailer);
-        crc32c::crc32c_append(self.sum, &trailer).write(&mut trailer);
-        self.ready.extend_from_slice(&trailer);
-    }
+/// Whether a row of `val` is the value that its key has now.
+fn is_current_value(view: &View, key: &[u8], row: &[u8]) -> Result<bool, Fault> {
+    let value = LargeValue::peek(content(Table::Values, key, row)?);
+    let (user_key, _) = value.ok_or_else(|| Table::Values.corrupt(key))?;
+    let is_its_put = |image: Image| tables::position_key(image.modified) == key;
+    Ok(view.reader().image(user_key)?.is_some_and(is_its_put))
 }
 
 /// Whether a row belongs in the snapshot. Returns false for a compacted row that this member has not deleted yet.

@@ -25,7 +25,8 @@ pub struct BackupInfo {
     pub group: u128,
     /// The revision of the member's state that the backup contains.
     pub revision: Revision,
-    /// The oldest revision whose history the backup contains; 0 if the history was never compacted.
+    /// Equal to `revision`, because a backup has no history. In a file of a release up to 0.2.0: the oldest
+    /// revision of its history, or 0 if that was never compacted.
     pub compact_revision: Revision,
     /// The number of keys.
     pub keys: u64,
@@ -33,8 +34,7 @@ pub struct BackupInfo {
     pub leases: u64,
     /// The length of the backup in bytes.
     pub bytes: u64,
-    /// The hash of the saved state: the value of [`Status::state_hash`](super::Status::state_hash) at the log index at
-    /// which the backup was taken.
+    /// The hash of the backup's content. All members give the same one at the same log index.
     pub state_hash: u128,
 }
 

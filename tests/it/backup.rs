@@ -83,7 +83,6 @@ struct StateBefore {
     keys: Vec<KeyValue>,
     lease: LeaseId,
     token: FencingToken,
-    compacted: Revision,
     last: Revision,
 }
 
@@ -106,7 +105,7 @@ async fn write_before(client: &Client) -> StateBefore {
     lock.release().await.unwrap();
     session.close().await.unwrap();
     let last = client.put("kept/last", "v").await.unwrap();
-    StateBefore { keys: all(client, "kept/").await, lease, token, compacted, last }
+    StateBefore { keys: all(client, "kept/").await, lease, token, last }
 }
 
 /// Backs up a group during writes, inspects the backup, restores it into three directories, and founds a new group from
@@ -133,7 +132,7 @@ async fn a_group_can_be_founded_from_a_backup() {
     load.end(&group.client(0)).await;
     assert!(info.revision >= before.last);
     assert_eq!(info.group, group.node(0).status().group);
-    assert_eq!(info.compact_revision, before.compacted);
+    assert_eq!(info.compact_revision, info.revision);
     assert_eq!(Backup::inspect(&path).await.unwrap(), info);
     let old_group = info.group;
     group.shutdown().await;

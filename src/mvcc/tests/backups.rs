@@ -54,10 +54,13 @@ pub(super) fn backup(view: View) -> (Vec<u8>, BackupInfo) {
     (bytes, reader.finish().unwrap())
 }
 
-/// The backup of [`lab`]. It is created only once.
+/// A backup of [`lab`] with its history, as releases up to 0.2.0 wrote it. It is created only once.
 fn whole() -> &'static [u8] {
     static WHOLE: OnceLock<Vec<u8>> = OnceLock::new();
-    WHOLE.get_or_init(|| backup(lab().view()).0)
+    WHOLE.get_or_init(|| {
+        let rows = snapshots::stream(lab().view(), 1 << 20).concat();
+        [&origin().header().unwrap()[..], &rows].concat()
+    })
 }
 
 fn inspect(bytes: &[u8], cut: usize) -> Result<BackupInfo, Fault> {
@@ -96,9 +99,21 @@ fn all_keys(view: &View) -> Vec<String> {
 }
 
 #[test]
-fn a_backup_consists_of_a_header_and_the_snapshot() {
+fn a_backup_lacks_old_values_and_restores_to_the_same_state_as_one_with_history() {
     let lab = lab();
     let (bytes, info) = backup(lab.view());
+    let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
+    for old in [&[3; 300][..], b"gone"] {
+        assert!(has(whole(), old) && !has(&bytes, old));
+    }
+    assert_eq!((info.revision, info.compact_revision), (lab.view().revision(), info.revision));
+    let hash = |bytes| restore(bytes, GAP).unwrap().1.view().unwrap().hash();
+    assert_eq!(hash(&bytes), hash(whole()));
+}
+
+#[test]
+fn a_backup_with_history_consists_of_a_header_and_the_snapshot() {
+    let (lab, bytes) = (lab(), whole());
     let mut golden = b"QBKP\x01".to_vec();
     golden.extend([0; 15]);
     golden.extend(b"\x11\x00\x00\x00\x04jobs");
@@ -116,9 +131,8 @@ fn a_backup_consists_of_a_header_and_the_snapshot() {
         bytes: bytes.len() as u64,
         state_hash: view.hash(),
     };
-    assert_eq!(info, expected);
     for cut in [1, 7, 1000, bytes.len()] {
-        assert_eq!(inspect(&bytes, cut).unwrap(), expected);
+        assert_eq!(inspect(bytes, cut).unwrap(), expected);
     }
 }
 
@@ -454,7 +468,7 @@ fn backups_of_an_empty_state_and_of_a_restored_state_can_be_restored() {
 /// places: at revision 2, which is the first row but above the compact revision, and at revision 3, which is not the
 /// first row.
 #[test]
-fn verify_and_backup_fail_if_a_restore_marker_is_misplaced_in_the_history() {
+fn a_state_and_a_backup_are_refused_if_a_restore_marker_is_misplaced_in_the_history() {
     for revision in [2u64, 3] {
         let mut lab = Lab::new();
         lab.put("a", "1");
@@ -464,11 +478,8 @@ fn verify_and_backup_fail_if_a_restore_marker_is_misplaced_in_the_history() {
         lab.store().tables.put(&mut txn, &at, &KeyChange::restore()).unwrap();
         txn.commit().unwrap();
         assert!(lab.view().verify().is_err(), "{revision}");
-        let mut reader = BackupReader::new(lab.view(), &origin()).unwrap();
-        let read = std::iter::from_fn(|| reader.next_chunk(100).transpose());
-        let read = read.collect::<Result<Vec<_>, _>>();
-        let refused = read.map(drop).and_then(|()| reader.finish().map(drop)).unwrap_err();
-        assert!(matches!(refused.reason(), Reason::Corrupt { .. }), "it is the disk: {refused}");
+        let rows = snapshots::stream(lab.view(), 1 << 20).concat();
+        refusal_of(inspect(&[&origin().header().unwrap()[..], &rows].concat(), 100));
     }
 }
 

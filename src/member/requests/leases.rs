@@ -167,7 +167,11 @@ impl Gateway {
     ) -> Result<Response, Error> {
         failpoint(Failpoint::LeaseRenew);
         let confirmed = self.confirm_leader(deadline).await?;
-        self.applied(confirmed.index, deadline).await?;
+        // A backlog of writes can take longer than a session has, so wait for it only if it may
+        // grant or revoke one of these leases.
+        if !self.context.state.lessor.are_settled(confirmed.term, leases) {
+            self.applied(confirmed.index, deadline).await?;
+        }
         // If another member has become the leader meanwhile, the quorum has confirmed the new leader, and this member
         // must not renew leases.
         if confirmed.node != self.context.identity.node {

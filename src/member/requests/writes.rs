@@ -18,7 +18,7 @@ use super::auth::writes::{admit_writes, propose_checked};
 use super::forwarding::{Attempt, not_appended, out_of_time};
 use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::{RequestTimes, WriteProgress, WriteRecord};
-use crate::api::{Applied, CommandKind, EncodedProposal, Response};
+use crate::api::{Applied, Command, CommandKind, EncodedProposal, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::member::admission::run_in_task;
@@ -192,6 +192,13 @@ impl Gateway {
             batch.iter().flat_map(|payload| payload.proposal.named_leases()).collect();
         if !leases.is_empty() && self.context.state.lessor.any_due(&leases) {
             self.wait_for_expiry(&leases, deadline).await;
+        }
+        for Payload { proposal, .. } in batch {
+            if proposal.summary.kind == CommandKind::Revoke
+                && let Ok(Command::Revoke(lease)) = proposal.command()
+            {
+                self.context.state.lessor.note_revocation(lease);
+            }
         }
         let late = || {
             let waited = started.elapsed();

@@ -2,6 +2,7 @@
 
 #[cfg(all(feature = "auth", feature = "tls"))]
 mod auth;
+mod backlogs;
 mod direct_writes;
 mod first_revision;
 mod free_space;

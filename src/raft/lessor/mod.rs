@@ -104,6 +104,8 @@ struct Deadline {
     /// Whether this leader has granted or renewed the lease.
     is_renewed: bool,
     expiring: bool,
+    /// A revocation of the lease may be in the log.
+    may_be_revoked: bool,
 }
 
 impl Lessor {
@@ -249,6 +251,21 @@ impl Lessor {
         term_leases.long.grants = logged.grants;
         self.changed.notify_one();
         self.tick_changed.notify_one();
+    }
+
+    /// Call this before a revocation of the lease is appended to the log.
+    pub(crate) fn note_revocation(&self, id: LeaseId) {
+        if let Some(lease) = self.term_leases().as_mut().and_then(|term| term.leases.get_mut(&id)) {
+            lease.may_be_revoked = true;
+        }
+    }
+
+    /// Whether entries of `term` that are not applied yet can make no difference to a renewal of
+    /// these leases. An expiry can make none, because a lease that is due is not renewed.
+    pub(crate) fn are_settled(&self, term: u64, ids: &[LeaseId]) -> bool {
+        let term_leases = self.term_leases();
+        let Some(own) = term_leases.as_ref().filter(|own| own.term == term) else { return false };
+        ids.iter().all(|id| own.leases.get(id).is_some_and(|lease| !lease.may_be_revoked))
     }
 
     /// Renews leases. The caller must have confirmed that this member is the leader, in a ReadIndex round that began
@@ -398,7 +415,7 @@ impl Lessor {
 
 impl Deadline {
     fn new(ttl: Duration, due: Duration) -> Self {
-        Self { ttl, due, is_renewed: false, expiring: false }
+        Self { ttl, due, is_renewed: false, expiring: false, may_be_revoked: false }
     }
 
     fn is_alive(&self, now: Duration) -> bool {

@@ -21,7 +21,7 @@ use crate::raft::log::LogStore;
 use crate::raft::state::hash_checkpoints::Verdict;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::names::{Count, Gauged, Labelled};
-use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
+use crate::types::{Alarm, GroupEvent, Health, LeaderLoss, Problem, Role};
 use crate::util::erased::Tasks;
 use crate::util::vec_map::{VecMap, VecSet};
 use crate::wire::Traffic;
@@ -52,6 +52,7 @@ pub(crate) struct Monitor {
     members: VecMap<u64, (bool, String)>,
     has_failed: bool,
     was_ready: bool,
+    was_behind: bool,
     /// The pending read-index request, if any. It checks whether a leader that fell silent still has a quorum.
     confirmation: Tasks,
     disk_speed: DiskSpeed,
@@ -69,6 +70,7 @@ impl Monitor {
             members: VecMap::new(),
             has_failed: false,
             was_ready: false,
+            was_behind: false,
             confirmation: Tasks::default(),
             disk_speed: DiskSpeed::new(),
             nearly_full: LoggedCondition::new(Duration::ZERO),
@@ -95,6 +97,17 @@ impl Monitor {
         self.context.observation.events.push(event);
     }
 
+    /// A member counts as behind at the second inspection, because each one is for a moment when it starts.
+    fn note_behind(&mut self, problems: &[Problem]) {
+        let lacks_entries = |problem: &Problem| {
+            matches!(problem, Problem::Behind { entries: 1.. } | Problem::ReceivingSnapshot)
+        };
+        let is_behind = !self.context.leader.current().is_me && problems.iter().any(lacks_entries);
+        let has_lasted = std::mem::replace(&mut self.was_behind, is_behind) && is_behind;
+        let published = &self.context.observation.vitals.is_behind;
+        published.send_if_modified(|before| std::mem::replace(before, has_lasted) != has_lasted);
+    }
+
     fn look(&mut self) {
         self.context.observation.vitals.note_monitored();
         self.check_leader();
@@ -108,7 +121,8 @@ impl Monitor {
         // While this member is not ready, its watches are *stale*: they may lack committed changes. Mark them as stale
         // only if the member was not ready at the previous inspection either. Otherwise each short election would wake
         // all watching clients twice: to set the mark, and to clear it.
-        let is_ready = self.context.health().is_ready;
+        let Health { is_ready, problems, .. } = self.context.health();
+        self.note_behind(&problems);
         let was_ready = std::mem::replace(&mut self.was_ready, is_ready);
         if is_ready == was_ready || is_ready {
             self.context.state.watches.set_stale(!is_ready);

@@ -6,6 +6,7 @@ use crate::util::poison::IgnorePoison;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The counters and times from which a member's health and status are computed.
@@ -22,6 +23,8 @@ pub(crate) struct Vitals {
     progress: Mutex<CatchUp>,
     /// The term of a leader that is *in doubt* (it fell silent and no quorum has confirmed it), and when that began.
     doubt: Mutex<Option<(u64, Instant)>>,
+    /// Whether this member follows a leader, but lacks entries that were committed a while ago.
+    pub(crate) is_behind: watch::Sender<bool>,
 }
 
 /// Measures how far this member's state lags behind, in time. The number of unapplied entries is a poor measure,
@@ -47,6 +50,7 @@ impl Vitals {
             monitored: Mutex::new(Instant::now()),
             progress: Mutex::default(),
             doubt: Mutex::default(),
+            is_behind: watch::Sender::new(false),
         }
     }
 

@@ -12,6 +12,7 @@
 //! by the policy of the state that is read or written, so the handlers of reads, writes and watches do that.
 
 use super::auth::rules::{Rule, rule};
+use super::behind::LeaderConnection;
 use super::caller::CallerKind;
 use super::measurements::{RequestRecord, RequestTimes, kind_at_leader, record_invalid};
 use crate::api::auth::AuthRequest;
@@ -45,6 +46,7 @@ pub(crate) struct Gateway {
     pub(super) watch_streams: Arc<WatchStreams>,
     /// Limits how many long reads (of ranges or of many keys) of this caller run at a time.
     pub(super) own_reads: Arc<Semaphore>,
+    pub(super) leader_connection: Arc<LeaderConnection>,
     pub(super) caller: CallerKind,
     /// How long before its deadline the current request stops waiting for a leader.
     answer_ahead: Duration,
@@ -112,6 +114,7 @@ impl Gateway {
             context,
             watch_streams: Arc::new(watch_streams),
             own_reads: Arc::new(Semaphore::new(OWN_READS_MAX)),
+            leader_connection: Arc::default(),
             caller,
             answer_ahead: Duration::ZERO,
         }

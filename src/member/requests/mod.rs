@@ -13,6 +13,7 @@
 //! | [`leases`] | renews leases, and reports their status |
 //! | [`watches`] | answers the calls of watch streams, and pushes rare steps |
 //! | [`admin`] | answers the requests about members, leadership, users, backups and status |
+//! | [`behind`] | lets other members serve the reads and watches of a member that is far behind |
 //! | [`forwarding`] | sends a follower's requests to the leader, and waits while there is none |
 //! | [`auth`] | recognizes callers, and checks their rights |
 //! | [`measurements`] | counts each request, measures its duration, and traces it |
@@ -23,6 +24,7 @@
 
 mod admin;
 pub(crate) mod auth;
+mod behind;
 mod caller;
 pub(crate) mod forwarding;
 pub(crate) mod gateway;

@@ -55,18 +55,16 @@ impl Gateway {
         Box::pin(async move {
             let mut record =
                 RequestRecord::begin(&self.context, (kind_of_txn(&query.txn), 1), times);
-            let outcome = self.query(query, &mut record).await;
-            record.end(outcome.map(Response::Query))
+            let response = self.query(query, &mut record).await;
+            record.end(response)
         })
     }
 
-    async fn query(
-        &self,
-        query: Query,
-        record: &mut RequestRecord<'_>,
-    ) -> Result<TxnOutcome, Error> {
+    async fn query(&self, query: Query, record: &mut RequestRecord<'_>) -> Result<Response, Error> {
         let deadline = record.times.deadline;
-        self.wait_until_applied(query.consistency, query.revision_min, record).await?;
+        if self.wait_until_applied(query.consistency, query.revision_min, record).await?.is_none() {
+            return self.read_elsewhere(Request::Query(query), deadline).await;
+        }
         if query.consistency == Consistency::Serializable {
             self.catch_up_if_denied(std::slice::from_ref(&query), deadline).await?;
         }
@@ -80,15 +78,15 @@ impl Gateway {
         if let Some(revision) = unsaved {
             self.wait_until_saved(revision, deadline).await?;
         }
-        Ok(outcome)
+        Ok(Response::Query(outcome))
     }
 
     pub(super) fn answer_queries(self, queries: Vec<Query>, times: RequestTimes) -> ResponseFuture {
         Box::pin(async move {
             let mut record =
                 RequestRecord::begin(&self.context, (RequestKind::Get, queries.len()), times);
-            let outcomes = self.queries(queries, &mut record).await;
-            record.end(outcomes.map(Response::Queries))
+            let response = self.queries(queries, &mut record).await;
+            record.end(response)
         })
     }
 
@@ -97,14 +95,16 @@ impl Gateway {
         &self,
         queries: Vec<Query>,
         record: &mut RequestRecord<'_>,
-    ) -> Result<Vec<Result<TxnOutcome, Error>>, Error> {
+    ) -> Result<Response, Error> {
         let is_local = |query: &Query| query.consistency == Consistency::Serializable;
         let consistency = match queries.iter().all(is_local) {
             true => Consistency::Serializable,
             false => Consistency::Linearizable,
         };
         let revision_min = queries.iter().filter_map(|query| query.revision_min).max();
-        self.wait_until_applied(consistency, revision_min, record).await?;
+        if self.wait_until_applied(consistency, revision_min, record).await?.is_none() {
+            return self.read_elsewhere(Request::Queries(queries), record.times.deadline).await;
+        }
         if consistency == Consistency::Serializable {
             self.catch_up_if_denied(&queries, record.times.deadline).await?;
         }
@@ -137,16 +137,17 @@ impl Gateway {
         if outcomes.iter().any(Result::is_err) {
             self.check_login()?;
         }
-        Ok(outcomes)
+        Ok(Response::Queries(outcomes))
     }
 
     /// Waits until this member has applied the log up to the read index (if linearizable), and reached `revision_min`.
+    /// Returns `None` if the member is so far [behind](super::behind) that another one has to answer.
     async fn wait_until_applied(
         &self,
         consistency: Consistency,
         revision_min: Option<Revision>,
         record: &mut RequestRecord<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<()>, Error> {
         let (started, deadline) = (record.times.arrived, record.times.deadline);
         let mut needs_index = consistency == Consistency::Linearizable;
         if mutant(Mutant::ReadWithoutIndex) {
@@ -157,16 +158,18 @@ impl Gateway {
             let position = self.confirm_leader(deadline).await?;
             failpoint(Failpoint::ReadConfirmed);
             record.confirmed = Some(Instant::now());
-            self.applied(position.index, deadline).await?;
+            let applied = self.unless_behind(self.applied(position.index, deadline)).await;
+            let Some(()) = applied.transpose()? else { return Ok(None) };
             failpoint(Failpoint::ReadApplied);
         }
         record.confirmed.get_or_insert(started);
         if let Some(revision) = revision_min {
             let reached = self.context.reached(|progress| progress.revision >= revision);
-            timeout_at(deadline, reached).await.map_err(|_| late(started))??;
+            let reached = timeout_at(deadline, self.unless_behind(reached)).await;
+            let Some(_) = reached.map_err(|_| late(started))?.transpose()? else { return Ok(None) };
         }
         record.applied = Some(Instant::now());
-        Ok(())
+        Ok(Some(()))
     }
 
     /// Whether a read needs a thread of its own. Long reads of remote clients would block the node's runtime, and with

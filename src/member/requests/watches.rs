@@ -24,6 +24,10 @@ impl Gateway {
         mut watch: WatchRequest,
         deadline: Instant,
     ) -> Result<Response, Error> {
+        if self.is_served_elsewhere() {
+            return self.watch_elsewhere(watch, deadline).await;
+        }
+        self.leader_connection.close();
         if !watch.added.is_empty() && !self.caller.is_trusted() {
             self.check_new_watches(&watch, deadline).await?;
         }
@@ -33,7 +37,9 @@ impl Gateway {
                 .as_mut()
                 .is_some_and(|it| it.accepts(step) && self.check_login().is_ok() && it.push(step))
         };
-        let response = self.watch_streams.follow_and_push(watch, &mut push).await?;
+        let step = self.unless_behind(self.watch_streams.follow_and_push(watch, &mut push)).await;
+        // The client then begins a new stream, and the branch above takes that call.
+        let response = step.unwrap_or(Ok(WatchResponse::UnknownStream))?;
         self.check_login()?;
         self.check_stale_denials(&response)?;
         // Clear the stale flag if this member has become ready. The monitor task does that only once per heartbeat, so

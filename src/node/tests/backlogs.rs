@@ -40,3 +40,40 @@ async fn a_backlog_at_the_leader_ends_no_session_and_hides_no_revocation() {
     assert!(session.is_alive());
     group.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_clients_of_a_member_that_is_behind_are_served_by_the_others() {
+    let mut group = Group::start(3, HEARTBEAT).await;
+    let (healthy, behind) = (group.node(group.leader().await).client(), group.follower());
+    let ttl = Duration::from_secs(20);
+    let remote = Client::connect([&group.addresses[behind]]).await.unwrap();
+    let mut callers = Vec::new();
+    for client in [group.node(behind).client(), group.node(behind).client(), remote] {
+        let session = client.session(ttl).await.unwrap();
+        callers.push((client.watch("key").await.unwrap(), session, client));
+    }
+    let holder = healthy.session(ttl).await.unwrap();
+
+    let mut stalled = Some(stall(group.node(behind)).await);
+    // The last round shows that the watches miss nothing when they return to their member.
+    for value in ["1", "2", "3"] {
+        let written = healthy.put("key", value).await.unwrap();
+        for (watch, session, client) in &mut callers {
+            assert_eq!(timeout(LONG, watch.recv()).await.unwrap().unwrap().revision, written);
+            assert_eq!(client.get("key").await.unwrap().unwrap().value, value);
+            let held = holder.lock("payment").await.unwrap();
+            let release = sleep(HEARTBEAT).then(|()| held.release());
+            let both = futures::future::join(session.lock("payment").into_future(), release);
+            let (lock, released) = timeout(LONG, both).await.expect("the waiter is not woken");
+            released.unwrap();
+            lock.unwrap().release().await.unwrap();
+        }
+        if value == "2" {
+            assert!(group.node(behind).status().revision < written);
+            stalled.take();
+            let vitals = &group.node(behind).shared().observation.vitals;
+            until("it catches up", || !*vitals.is_behind.borrow()).await;
+        }
+    }
+    group.shutdown().await;
+}

@@ -558,12 +558,19 @@ impl WatchStreams {
     }
 }
 
-impl Drop for WatchStreams {
-    fn drop(&mut self) {
-        let streams = self.streams.get_mut().ignore_poison();
+impl WatchStreams {
+    /// Removes all streams, so that the caller has to begin a new one.
+    pub(crate) fn forget_all(&self) {
+        let streams = std::mem::take(&mut *self.streams.lock().ignore_poison());
         for (number, stream) in streams.values() {
             forget(&self.watches, *number, stream);
         }
+    }
+}
+
+impl Drop for WatchStreams {
+    fn drop(&mut self) {
+        self.forget_all();
     }
 }
 

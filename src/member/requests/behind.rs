@@ -1,0 +1,129 @@
+//! Lets other members serve the clients of a member that is *behind*: it has a leader, but has not
+//! been current for ten heartbeats, as while it receives a snapshot.
+//!
+//! The writes and renewals of its clients go to the leader, and succeed. If their reads and watches
+//! waited for this member, a client could hold a lock without learning it, and block all others.
+//!
+//! | caller | its reads and watches |
+//! |---|---|
+//! | a client in this process | go to the leader |
+//! | a remote client | are refused, so that it changes to a member that is ready |
+//! | a user in this process | wait, because the leader would give it the rights of a member |
+//! | another member | wait, because a request is forwarded only once |
+//!
+//! Invariant: a caller's watch streams exist either here or at the leader. Its client cannot tell
+//! the two apart, and must not continue a stream that it has left.
+
+use super::caller::CallerKind;
+use super::gateway::{Gateway, ResponseFuture};
+use crate::api::{Call, Request, Response, WatchRequest, WatchResponse};
+use crate::error::{Error, Reason};
+use crate::raft::leadership::tracker::LeadershipTerm;
+use crate::util::poison::IgnorePoison;
+use crate::wire::RpcClient;
+use futures::{FutureExt, select_biased};
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use tokio::time::Instant;
+
+/// A caller's own connection to the leader, with its address. The leader keeps the watch streams of
+/// only one client for each connection.
+#[derive(Debug, Default)]
+pub(super) struct LeaderConnection(Mutex<Option<(Arc<str>, RpcClient)>>);
+
+impl LeaderConnection {
+    /// Ends the caller's streams at the leader.
+    pub(super) fn close(&self) {
+        self.0.lock().ignore_poison().take();
+    }
+}
+
+impl Gateway {
+    fn can_be_served_elsewhere(&self) -> bool {
+        matches!(self.caller, CallerKind::Local | CallerKind::RemoteClient(_))
+    }
+
+    pub(super) fn is_served_elsewhere(&self) -> bool {
+        self.can_be_served_elsewhere() && *self.context.observation.vitals.is_behind.borrow()
+    }
+
+    /// Completes when [`Self::is_served_elsewhere`] has the value `wanted`.
+    async fn until_served_elsewhere_is(&self, wanted: bool) {
+        if !self.can_be_served_elsewhere() {
+            return pending().await;
+        }
+        let mut is_behind = self.context.observation.vitals.is_behind.subscribe();
+        _ = is_behind.wait_for(|is_behind| *is_behind == wanted).await;
+    }
+
+    /// Runs `wait`, which depends on this member's state. Returns `None` if the member is behind
+    /// before that completes, and another one has to serve the caller.
+    pub(super) async fn unless_behind<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        select_biased! {
+            done = wait.fuse() => Some(done),
+            () = self.until_served_elsewhere_is(true).fuse() => None,
+        }
+    }
+
+    pub(super) fn read_elsewhere(&self, request: Request, deadline: Instant) -> ResponseFuture {
+        let gateway = self.clone();
+        Box::pin(async move {
+            let leadership = gateway.leadership_to_ask()?;
+            let leader = gateway.context.leader.client(&leadership).ok_or(Reason::NoLeader)?;
+            gateway.ask(&leader, &leadership, request, deadline).await
+        })
+    }
+
+    pub(super) fn watch_elsewhere(&self, watch: WatchRequest, deadline: Instant) -> ResponseFuture {
+        let gateway = self.clone();
+        Box::pin(async move {
+            gateway.watch_streams.forget_all();
+            let leadership = gateway.leadership_to_ask()?;
+            let leader = gateway.own_connection(&leadership).ok_or(Reason::NoLeader)?;
+            let request = Request::Watch(WatchRequest { pushes: None, ..watch });
+            select_biased! {
+                answer = gateway.ask(&leader, &leadership, request, deadline).fuse() => answer,
+                () = gateway.until_served_elsewhere_is(false).fuse() => {
+                    Ok(Response::Watch(WatchResponse::UnknownStream))
+                }
+            }
+        })
+    }
+
+    /// Fails for a remote client, which asks another member itself.
+    fn leadership_to_ask(&self) -> Result<LeadershipTerm, Error> {
+        if self.caller.is_remote() {
+            let text = "the member is behind its group, and serves again when it has caught up";
+            return Err(Error::from(Reason::Starting).worded(text.to_owned()));
+        }
+        Ok(self.context.leader.current())
+    }
+
+    fn own_connection(&self, leadership: &LeadershipTerm) -> Option<RpcClient> {
+        let address = leadership.address.as_ref().filter(|_| !leadership.is_me)?;
+        let mut connection = self.leader_connection.0.lock().ignore_poison();
+        connection.take_if(|(connected, _)| connected != address);
+        let connect = || (Arc::clone(address), self.context.leader.new_client(address.to_string()));
+        Some(connection.get_or_insert_with(connect).1.clone())
+    }
+
+    async fn ask(
+        &self,
+        leader: &RpcClient,
+        leadership: &LeadershipTerm,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let tracker = &self.context.leader;
+        let mut waits_ended = self.context.waits_ended.subscribe();
+        let cancelled = async {
+            select_biased! {
+                reason = tracker.wait_until_replaced(leadership).fuse() => reason,
+                () = waits_ended.wait_for(|ended| *ended).map(drop) => Reason::NoLeader,
+            }
+        };
+        let call = Call { request, timeout: deadline.saturating_duration_since(Instant::now()) };
+        let answer = leader.call_until(call, cancelled).await;
+        answer.map_err(|error| tracker.convert_leader_error(error))
+    }
+}

@@ -56,7 +56,7 @@ impl Relay {
     pub(crate) fn pass_to(&self, other: &Client, group: u128) {
         let runtime = self.client.sender().runtime();
         let sender = other.sender();
-        runtime.set_group(group);
+        runtime.set_group_of(sender.runtime(), group);
         runtime.metric_store().include(Some(sender.runtime().metric_store()));
         let route = match sender.target() {
             CallTarget::Local => RelayRoute::Member,

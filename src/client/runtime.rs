@@ -94,9 +94,9 @@ struct SharedRuntime {
 #[derive(Debug, Default)]
 struct SharedSessions {
     /// Generates the lease ids by which the group recognizes sessions. `None` in a replica, and in tests without a group.
-    leases: Option<ProcessLeases>,
+    leases: Option<Arc<ProcessLeases>>,
     /// Replaces `leases` in a replica, whose group can change. Holds the id of the current group too.
-    replica_leases: Mutex<Option<(u128, ProcessLeases)>>,
+    replica_leases: Mutex<Option<(u128, Arc<ProcessLeases>)>>,
     /// The id of the next lease that is granted without an id and is not a session.
     plain_lease: OnceLock<AtomicU64>,
     /// How many sessions are alive.
@@ -226,11 +226,19 @@ impl RuntimeHandle {
         let mut leases = self.0.sessions.replica_leases.lock().ignore_poison();
         if leases.as_ref().is_none_or(|(before, _)| *before != group) {
             let range = MemberLeases::of_remote_clients(group);
-            *leases = Some((group, ProcessLeases::new(range, random())));
+            *leases = Some((group, Arc::new(ProcessLeases::new(range, random()))));
         }
     }
 
+    /// Like [`set_group`](Self::set_group), but takes the ids of later sessions from `other` if that
+    /// has its own. A member then ends these sessions too after a restart.
+    pub(super) fn set_group_of(&self, other: &Self, group: u128) {
+        let Some(leases) = &other.0.sessions.leases else { return self.set_group(group) };
+        *self.0.sessions.replica_leases.lock().ignore_poison() = Some((group, Arc::clone(leases)));
+    }
+
     fn with_leases(tokio: Handle, leases: Option<ProcessLeases>) -> Self {
+        let leases = leases.map(Arc::new);
         let sessions = Arc::new(SharedSessions { leases, ..SharedSessions::default() });
         let ended = EndFlag::default();
         // Create the signal outside of the task. A runtime that has already ended drops the task without running it,
@@ -298,7 +306,7 @@ impl RuntimeHandle {
 
     /// The id for the lease of a new session, or `None` if the group chooses the id.
     pub(super) fn next_lease(&self) -> Option<LeaseId> {
-        self.0.sessions.leases.as_ref().map(ProcessLeases::next).or_else(|| {
+        self.0.sessions.leases.as_deref().map(ProcessLeases::next).or_else(|| {
             let leases = self.0.sessions.replica_leases.lock().ignore_poison();
             leases.as_ref().map(|(_, leases)| leases.next())
         })

@@ -182,6 +182,8 @@ impl RaftMember {
             let reversions = network.reversions.clone();
             let spares = network.spares.clone();
             let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
+            machine.close_gap_in_log().await?;
+            let followers = machine.followers.clone();
             let config = Arc::new(config(timing, retention));
             let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
             let raft = quietly(Library::Openraft, panic.noted(raft)).await;
@@ -197,6 +199,9 @@ impl RaftMember {
             // membership.
             raft.runtime_config().elect(false);
             reversions.follow(raft.server_metrics());
+            if retention.waits_for_members {
+                followers.follow(&raft);
+            }
             let _ = calls::current_vote(&raft).await;
             let (read_index, waiting) = ReadIndexQueue::new();
             let leader =

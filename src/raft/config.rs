@@ -141,6 +141,8 @@ pub(crate) struct Retention {
     pub(crate) snapshot_every: u64,
     /// The number of entries that a purge keeps, so that a follower can catch up from the log after a short outage.
     pub(crate) kept: u64,
+    /// Whether the leader postpones a purge for a member that is further behind than that.
+    pub(crate) waits_for_members: bool,
     /// The size of the log in bytes at which it is purged, whatever the number of its entries.
     pub(crate) bytes: u64,
     /// The capacity of openraft's notification channel.
@@ -149,8 +151,14 @@ pub(crate) struct Retention {
 
 impl Default for Retention {
     fn default() -> Self {
-        // A member reads its whole log when it starts, so these limits bound the time of a start.
-        Self { snapshot_every: 20_000, kept: 10_000, bytes: 1 << 30, notifications: 1 << 16 }
+        // A member reads its whole log when it starts, so the log is short unless a member needs it.
+        Self {
+            snapshot_every: 20_000,
+            kept: 10_000,
+            waits_for_members: true,
+            bytes: 1 << 30,
+            notifications: 1 << 16,
+        }
     }
 }
 

@@ -99,7 +99,12 @@ impl NodeOptions {
 
     pub(crate) fn retention(&self) -> Retention {
         let Some(snapshot_every) = self.snapshot_every else { return self.code.retention };
-        Retention { snapshot_every, kept: snapshot_every / 2, ..self.code.retention }
+        Retention {
+            snapshot_every,
+            kept: snapshot_every / 2,
+            waits_for_members: false,
+            ..self.code.retention
+        }
     }
 
     pub(crate) fn snapshot_rate(&self) -> NonZeroU64 {

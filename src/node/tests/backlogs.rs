@@ -77,3 +77,37 @@ async fn the_clients_of_a_member_that_is_behind_are_served_by_the_others() {
     }
     group.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_is_kept_for_an_absent_member_while_it_is_smaller_than_the_state() {
+    let short_log = |_, mut builder: NodeBuilder| {
+        (builder.0.code.retention.snapshot_every, builder.0.code.retention.kept) = (40, 20);
+        builder.heartbeat(HEARTBEAT).keep_revisions(1)
+    };
+    let mut group = Group::start_with(3, short_log).await;
+    let absent = group.follower();
+    let client = group.node(group.leader().await).client();
+    let overwrite = async |bytes: usize| {
+        for _ in 0..200 {
+            client.put("key", vec![7; bytes]).await.unwrap();
+        }
+    };
+    client.put("large", vec![7; 1 << 20]).await.unwrap();
+    overwrite(1).await;
+    // A snapshot is installed as a new state, which the file `CURRENT` then names.
+    let current = group.data(absent).join("CURRENT");
+    for (bytes, needs_snapshot) in [(1, false), (200 << 10, true)] {
+        let before = std::fs::read(&current).unwrap();
+        group.stop(absent).await;
+        overwrite(bytes).await;
+        // The history of the large values has made the state large too.
+        let state = Arc::clone(&group.node(group.leader().await).shared().state);
+        until("the history is gone", || state.used() < 4 << 20).await;
+        overwrite(1).await;
+        let last = client.put("key", "").await.unwrap();
+        group.restart(absent).await;
+        until("it catches up", || group.node(absent).status().revision >= last).await;
+        assert_eq!(std::fs::read(&current).unwrap() != before, needs_snapshot);
+    }
+    group.shutdown().await;
+}

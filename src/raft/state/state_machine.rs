@@ -33,12 +33,15 @@ use crate::telemetry::trace::PortableSpan;
 use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, TryStreamExt};
+use openraft::RaftMetrics;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::WatchReceiver;
 use openraft::storage::{
     EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
 };
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 pub(crate) type SnapshotOf = openraft::alias::SnapshotOf<Types, SnapshotData>;
@@ -80,6 +83,32 @@ pub(crate) struct StateMachine {
     log: Option<LogStore>,
     /// The index of the last queued entry.
     submitted: Option<u64>,
+    pub(crate) followers: FollowerNeeds,
+}
+
+/// Tells the state machine whether a purge would remove entries that a follower lacks. It never
+/// does until [`follow`](Self::follow) is called, which is possible only once openraft runs.
+#[derive(Clone, Default)]
+pub(crate) struct FollowerNeeds(Arc<OnceLock<(WatchReceiverOf<Types, RaftMetrics<Types>>, u64)>>);
+
+impl std::fmt::Debug for FollowerNeeds {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FollowerNeeds").finish_non_exhaustive()
+    }
+}
+
+impl FollowerNeeds {
+    pub(crate) fn follow(&self, raft: &Raft) {
+        _ = self.0.set((raft.metrics(), raft.config().max_in_snapshot_log_to_keep));
+    }
+
+    /// For the purge that would follow a snapshot at `index`.
+    fn reach_before_purge(&self, index: u64) -> bool {
+        let Some((metrics, kept)) = self.0.get() else { return false };
+        let metrics = metrics.borrow_watched();
+        let mut matched = metrics.replication.iter().flat_map(|members| members.values());
+        matched.any(|matched| matched.as_ref().map_or(0, |id| id.index) + kept < index)
+    }
 }
 
 impl StateMachine {
@@ -88,15 +117,37 @@ impl StateMachine {
     pub(crate) fn new(state: Arc<State>, log: Option<LogStore>) -> Self {
         let submitted = state.progress_changes().borrow().applied;
         state.follow(log.clone());
-        Self { state, log, submitted }
+        Self { state, log, submitted, followers: FollowerNeeds::default() }
     }
 
-    /// Whether to postpone a purge of the log. A follower that is receiving a snapshot needs the entries after the
-    /// snapshot, and would need another snapshot if they were purged. A log above `log_bytes_max` is purged anyway.
+    /// Empties a log that ends before the state, as after a crash between the installation of a
+    /// snapshot and the purge. Call this before openraft starts. Version 0.10.2 of it compares log
+    /// ids, and so overlooks the gap if the log ends with an uncommitted entry of a higher term.
+    pub(crate) async fn close_gap_in_log(&self) -> Result<(), Fault> {
+        let (Some(log), Some(applied)) = (&self.log, self.state.version()?.applied()) else {
+            return Ok(());
+        };
+        let applied = log_id(applied);
+        match log.ends().1 {
+            Some(last) if last.index < applied.index && last > applied => {
+                log.restart_after(applied).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether to postpone a purge of the log, because a follower needs the entries.
     fn postpones_purge(&self) -> bool {
-        let most = self.state.log_bytes_max.load(Ordering::Relaxed);
-        let is_within_limit = |log: &LogStore| log.bytes() <= most;
-        self.state.sending.is_any() && self.log.as_ref().is_some_and(is_within_limit)
+        let Some(bytes) = self.log.as_ref().map(LogStore::bytes) else { return false };
+        if bytes > self.state.log_bytes_max.load(Ordering::Relaxed) {
+            return false;
+        }
+        // Without the entries after its snapshot, the receiver would need another one.
+        if self.state.sending.is_any() {
+            return true;
+        }
+        // Once the log is larger than the state, a snapshot is the cheaper way to catch up.
+        bytes <= self.state.used() && self.followers.reach_before_purge(self.submitted.unwrap_or(0))
     }
 
     async fn submit(
@@ -411,6 +462,30 @@ mod tests {
         let states = std::fs::read_dir(dirs[1].path()).unwrap();
         let names = states.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         assert_eq!(names.filter(|name| name.starts_with("state-")).count(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_crash_after_a_snapshot_leaves_no_gap_behind_a_tail_of_a_higher_term() {
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (mut log, mut source) = open(dirs[0].path());
+        log.append((0..50).map(put), IOFlushed::noop()).await.unwrap();
+        apply(&mut source, (0..50).map(put).collect()).await.unwrap();
+        let snapshot = source.get_snapshot_builder().await.build_snapshot().await.unwrap();
+
+        let (mut log, mut target) = open(dirs[1].path());
+        let tail =
+            Entry::new(log_id(LogPosition { term: 2, node: 3, index: 1 }), EntryPayload::Blank);
+        log.append([put(0), tail], IOFlushed::noop()).await.unwrap();
+        target.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
+        let (state, limit) = (Arc::clone(&target.state), Duration::from_secs(10));
+        drop(target);
+        assert!(state.close(limit) && log.close(limit));
+
+        let (mut log, mut restarted) = open(dirs[1].path());
+        restarted.close_gap_in_log().await.unwrap();
+        assert_eq!(log.ends(), (Some(put(49).log_id), Some(put(49).log_id)));
+        log.append([put(50)], IOFlushed::noop()).await.unwrap();
+        apply(&mut restarted, vec![put(50)]).await.unwrap();
     }
 
     #[tokio::test]

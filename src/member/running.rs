@@ -104,7 +104,7 @@ pub(crate) struct MemberParts {
     /// The maximum bytes per second for sending snapshots.
     pub(crate) snapshot_rate: NonZeroU64,
     /// Whether the operator has chosen that rate, which then limits the backups of clients too.
-    pub(crate) limits_backups: bool,
+    pub(crate) is_rate_fixed: bool,
     pub(crate) log: LogStore,
     pub(crate) state: Arc<State>,
     pub(crate) bootstrap: BootstrapState,
@@ -141,7 +141,7 @@ impl RaftMember {
             let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } =
                 parts;
             let MemberParts { log, state, bootstrap, security, level, exits, .. } = parts;
-            let limits_backups = parts.limits_backups;
+            let is_rate_fixed = parts.is_rate_fixed;
             let MemberParts {
                 traffic,
                 slow_request,
@@ -166,8 +166,11 @@ impl RaftMember {
             let awaits_first_founder = bootstrap.is_later_founder() && log.vote().is_none();
             let refusals = Refusals::default();
             let rate_limiter = RateLimiter::new(snapshot_rate);
-            let source =
-                SnapshotSource { rate_limiter: rate_limiter.clone(), state: Arc::clone(&state) };
+            let source = SnapshotSource {
+                rate_limiter: rate_limiter.clone(),
+                is_rate_fixed,
+                state: Arc::clone(&state),
+            };
             let connection_log = ConnectionLog::new(identity.node, timing, state.metrics.clone());
             let panic = Panic::default();
             let observers = (refusals.clone(), connection_log.clone(), level.clone());
@@ -251,7 +254,7 @@ impl RaftMember {
                 long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
                 refusals: refusals.clone(),
                 rate_limiter,
-                limits_backups,
+                is_rate_fixed,
                 space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
                 comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
                 contradiction: Contradiction::default(),

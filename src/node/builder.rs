@@ -231,20 +231,23 @@ impl NodeBuilder {
     }
 
     /// Sets the number of new entries after which the log is compacted: 20,000 by default. A compaction keeps half that
-    /// number of entries, so that a member that was briefly down can catch up from the log.
+    /// number of entries, so that a member that was briefly down can catch up from the log. Unless this is set, the
+    /// Raft leader also keeps the entries that a member lacks, as long as the log is smaller than the state.
     pub fn snapshot_every(mut self, entries: u64) -> Self {
         self.0.snapshot_every = Some(entries);
         self
     }
 
-    /// Sets the maximum rate at which this node sends snapshots, to all members together: 16 MiB per second by default,
-    /// and at least 1 MiB. The limit also applies when this node sends its state to repair a member whose own state
-    /// [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt).
+    /// Sets the maximum rate at which this node sends snapshots, to all members together: at least 1 MiB per second.
+    /// Without it, a snapshot goes as fast as it can, and pauses for half of the time while the group writes.
+    ///
+    /// The limit also applies when this node sends its state to repair a member whose own state
+    /// [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt). There the default is 16 MiB per second.
     ///
     /// The limit keeps a snapshot from delaying the group's writes, which use the same disk and network. But choose a
     /// higher rate if the group writes a lot: after the snapshot, the receiver needs the log entries that were written
     /// during the transfer. The sender keeps at most a gibibyte of log, or an eighth of a small disk. If the group
-    /// writes more, the receiver needs another snapshot. At the default rate a state of a gibibyte takes a minute.
+    /// writes more, the receiver needs another snapshot. The sender's log then has a warning.
     ///
     /// The file of the sender's state grows while a transfer runs. So in two cases the sender aborts the transfer with
     /// a warning and [`Reason::TransferTooSlow`], and starts it again:

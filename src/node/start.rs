@@ -273,7 +273,7 @@ impl NodeOptions {
                 retention: self.retention(),
                 client_slots: server.as_ref().map_or(ClientSlots::new(0), |it| it.clients.clone()),
                 snapshot_rate: self.snapshot_rate(),
-                limits_backups: self.snapshot_rate.is_some(),
+                is_rate_fixed: self.snapshot_rate.is_some(),
                 log,
                 state,
                 bootstrap: bootstrap.clone(),

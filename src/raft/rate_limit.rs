@@ -66,6 +66,12 @@ impl RateLimiter {
         })
     }
 
+    /// The pause after a chunk of `bytes` that has taken `took`, if the rate is only a minimum. It
+    /// leaves half of the time to the group's writes, so the transfer slows down as the machine does.
+    pub(crate) fn pause_beside_writes(&self, bytes: usize, took: Duration) -> Duration {
+        took.min(self.time_of(bytes as u64).saturating_sub(took))
+    }
+
     fn next(&self, bytes: usize) -> Instant {
         let takes = self.time_of(bytes as u64);
         let mut due = self.due.lock().ignore_poison();
@@ -174,6 +180,15 @@ mod tests {
         let (one, other) = (rate_limiter.clone(), rate_limiter);
         futures::future::join(one.after(1 << 20), other.after(1 << 20)).await;
         assert!(begin.elapsed() >= Duration::from_secs(2), "both together");
+    }
+
+    #[test]
+    fn beside_writes_a_transfer_takes_half_of_the_time_but_keeps_the_rate() {
+        let rate_limiter = RateLimiter::new(NonZeroU64::new(1000).unwrap());
+        for (took, pause) in [(10, 10), (500, 500), (800, 200), (1500, 0)] {
+            let [took, pause] = [took, pause].map(Duration::from_millis);
+            assert_eq!(rate_limiter.pause_beside_writes(1000, took), pause);
+        }
     }
 
     /// A receiver takes ten seconds for each chunk, so no single call times out. The transfer must still be cancelled:

@@ -37,8 +37,8 @@ pub(crate) struct MemberContext {
     pub(crate) refusals: Refusals,
     /// Limits the rate at which snapshots are sent to all other members together.
     pub(crate) rate_limiter: RateLimiter,
-    /// Whether that limit also covers the backups of clients.
-    pub(crate) limits_backups: bool,
+    /// Whether the application has set that rate. It then also limits the backups of clients.
+    pub(crate) is_rate_fixed: bool,
     pub(crate) space: Arc<Space>,
     pub(crate) comparison: Arc<Comparison>,
     pub(crate) contradiction: Contradiction,

@@ -58,7 +58,7 @@ async fn member(dir: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
         history: History::All,
         retention,
         snapshot_rate,
-        limits_backups: false,
+        is_rate_fixed: false,
         client_slots: crate::wire::ClientSlots::new(0),
         log,
         state,

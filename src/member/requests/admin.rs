@@ -112,7 +112,7 @@ impl Gateway {
                     // The pause leaves disk and processor time for the group's writes. It follows
                     // the time of the read, so a slow or busy member gets a longer one.
                     sleep((began.elapsed() / 2).min(PAUSE_MAX)).await;
-                    if self.context.limits_backups {
+                    if self.context.is_rate_fixed {
                         self.context.rate_limiter.after(chunk.len()).await;
                     }
                     Ok(Response::BackupChunk(chunk))

@@ -282,6 +282,12 @@ impl State {
         *self.log.lock().ignore_poison() = log;
     }
 
+    /// Whether the log has lost an entry that follows `index`.
+    pub(crate) fn is_log_purged_after(&self, index: u64) -> bool {
+        let log = self.log.lock().ignore_poison().clone();
+        log.and_then(|log| log.ends().0).is_some_and(|purged| purged.index > index)
+    }
+
     /// Calls `then` when the log is on the disk up to `index`.
     fn when_durable(&self, index: u64, then: impl FnOnce(Result<(), Fault>) + Send + 'static) {
         if mutant(Mutant::StateAheadOfLog) {

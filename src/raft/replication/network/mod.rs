@@ -7,9 +7,9 @@
 //!
 //! Every call has a timeout, because openraft sets none: a call that hangs would block the purge of the log for ever.
 //!
-//! A snapshot is read in chunks from one *view*: a read-only version of the state at one log index. The sender limits
-//! its rate to [`SNAPSHOT_RATE`], or to the rate that the application has configured, so that most of the disk, network
-//! and processor time is left for writes. If the connection breaks, the transfer resumes after the last received chunk,
+//! A snapshot is read in chunks from one *view*: a read-only version of the state at one log index. While the group
+//! writes, the sender pauses for half of the time, unless that takes it below [`SNAPSHOT_RATE`]. A rate that the
+//! application has configured is a fixed limit instead. If the connection breaks, the transfer resumes after the last received chunk,
 //! because the view is still open. A receiver that was restarted meanwhile needs a new snapshot.
 //!
 //! After a snapshot, the receiver needs the log entries that follow it. So the log is not purged while a snapshot is
@@ -91,7 +91,8 @@ pub(crate) mod method {
     pub(crate) const LAST_LEADER: u16 = 12;
 }
 
-/// The default limit for sending snapshots, in bytes per second. At this rate a gigabyte takes a minute. The rate is an
+/// The rate in bytes per second below which a snapshot makes no pauses, and the default limit of a repair. At this rate
+/// a gigabyte takes a minute. The rate is an
 /// eighth of the bandwidth of a 1 Gbit/s connection or of an ordinary disk. The remaining bandwidth is enough for
 /// normal writes, and a sync waits for the disk to write at most one chunk of the snapshot.
 pub(crate) const SNAPSHOT_RATE: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is not zero");
@@ -137,6 +138,8 @@ pub(crate) struct Network {
 pub(crate) struct SnapshotSource {
     /// All snapshots together are limited to one rate.
     pub(crate) rate_limiter: RateLimiter,
+    /// Whether the application has set that rate. Otherwise it is only a minimum.
+    pub(crate) is_rate_fixed: bool,
     /// The state that the snapshots are read from.
     pub(crate) state: Arc<State>,
 }
@@ -431,6 +434,7 @@ impl PeerConnection {
             let own = self.network.identity.node;
             let rate_limiter = self.network.source.rate_limiter.clone();
             loop {
+                let (began, applied) = (Instant::now(), self.state().progress().applied);
                 let sent = (offset, reader.store().bytes()?);
                 if let Err(reason) = progress.check(&rate_limiter, sent, sending.all()) {
                     // Drop the view before the pause, so that LMDB can reuse its pages during the
@@ -455,7 +459,11 @@ impl PeerConnection {
                 self.send_chunk(transfer, offset, &chunk).await?;
                 self.state().metrics.count(Count::PeerSent, chunk.len() as u64);
                 offset += chunk.len() as u64;
-                rate_limiter.after(chunk.len()).await;
+                if self.network.source.is_rate_fixed {
+                    rate_limiter.after(chunk.len()).await;
+                } else if self.state().progress().applied != applied {
+                    sleep(rate_limiter.pause_beside_writes(chunk.len(), began.elapsed())).await;
+                }
             }
             // Close the view before the receiver validates the snapshot, because the view keeps
             // pages from being reused.
@@ -466,6 +474,14 @@ impl PeerConnection {
                 self.network
                     .reversions
                     .end(&message, &FollowerLog::Has(snapshot.meta.last_log_id))?;
+                if at.is_some_and(|at| self.state().is_log_purged_after(at.index)) {
+                    tracing::warn!(
+                        to = self.target,
+                        "the member needs another snapshot, because the group has written more \
+                         during the last one than its log keeps: raise or remove `snapshot_rate`, \
+                         give the member a faster disk or connection, or write less"
+                    );
+                }
             }
             Ok(answer)
         })

@@ -160,7 +160,7 @@ async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
     let rate_limiter = RateLimiter::new(NonZeroU64::new(bytes_per_second).unwrap());
     let (dir, state) = empty_state();
     let level = GroupLevel::new(Arc::clone(&state), LevelOption::default());
-    let source = SnapshotSource { rate_limiter, state };
+    let source = SnapshotSource { rate_limiter, is_rate_fixed: true, state };
     let timing = Timing { heartbeat: BEATS };
     let log = ConnectionLog::new(identity.node, timing, Default::default());
     let said = (Refusals::default(), log, level);

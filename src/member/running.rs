@@ -40,6 +40,7 @@ use super::requests::auth::token_ticks::manage_tokens;
 use super::space::flushes;
 use super::space::full_leader::hand_over_when_full;
 use super::space::history::{compact_history, forget_clients};
+use super::space::history_size::limit_history;
 use super::space::log_limits::bound_log;
 use super::space::quota::{Space, compact_for_space, watch_space};
 use crate::error::{Error, Fault, Reason};
@@ -255,7 +256,7 @@ impl RaftMember {
                 refusals: refusals.clone(),
                 rate_limiter,
                 is_rate_fixed,
-                space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
+                space: Arc::new(Space::new(Arc::clone(&local), quota, history, log_dir.clone())),
                 comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
                 contradiction: Contradiction::default(),
                 dropped_writes: DroppedWrites::default(),
@@ -297,6 +298,7 @@ impl RaftMember {
             tasks.spawn(compact_in_steps(state()));
             tasks.spawn(defragment_when_needed(state(), context.cadence));
             tasks.spawn(compact_history(local(), history));
+            tasks.spawn(limit_history(space(), history));
             tasks.spawn(forget_clients(local()));
             tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
             if context.deployment.is_some() || context.auth.options.is_required {

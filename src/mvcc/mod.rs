@@ -51,7 +51,7 @@
 //! | `memtable`, `versioned_map`, `store` | the state in memory and on disk, and flushes from one to the other |
 //! | `records`, `tables`, `hash` | the format of the tables |
 //! | `view`, `read`, `page`, `events`, `lease_keys`, `row_cursor` | reads and watches |
-//! | `verify` | checks of a whole state |
+//! | `verify`, `history_size` | checks of a whole state, and the size of its history |
 //! | `snapshot`, `backup`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
 //! | `generation` | the directories of several states next to each other |
 
@@ -70,6 +70,7 @@ pub(crate) mod fuzz;
 mod generation;
 mod hash;
 mod head;
+mod history_size;
 mod lease;
 mod lease_keys;
 mod memtable;
@@ -104,6 +105,7 @@ pub(crate) use first_revision::{hash_at_first_revision, set_first_revision};
 pub(crate) use generation::{Generations, RestoreDirectory};
 pub(crate) use hash::HASH_FORMAT;
 pub(crate) use head::LeaseTime;
+pub(crate) use history_size::HistoryPiece;
 pub(crate) use memtable::RecentFlushes;
 pub(crate) use policy::PolicyState;
 pub(crate) use policy::StoredUser;

@@ -386,7 +386,7 @@ fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
 }
 
 /// The position of the first row of the history. It can be below the compact revision, if not yet deleted.
-fn first_there(state: &Reader<'_>) -> Result<Option<Position>, Fault> {
+pub(super) fn first_there(state: &Reader<'_>) -> Result<Option<Position>, Fault> {
     let first = state.tables.seek(state.txn, Table::Events, &[0])?;
     let parse =
         |(key, _)| tables::parse_position_key(key).ok_or_else(|| Table::Events.corrupt(key));

@@ -310,13 +310,16 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets how long history is kept, so that past revisions can be read and watched: one hour by default, and at least
-    /// one second. It has to be the same on all members. Older history is compacted.
+    /// Sets how long history is kept, so that past revisions can be read and watched: at least one second. It has to
+    /// be the same on all members. Older history is compacted.
+    ///
+    /// Without any option, history is kept for an hour, but only for ten minutes if it is larger than both the current
+    /// data and 256 MiB. Any option removes that limit of its size.
     ///
     /// History may be kept up to 10% longer than `time`, and up to 20% longer after a change of the Raft leader.
     ///
-    /// If the group has no [space](Self::quota) left, it compacts the older half of its history early, and then half of
-    /// the rest, until it has enough space. Reads and watches that need the removed history fail with
+    /// History of any age is compacted when the state passes seven eighths of the [quota](Self::quota), or three
+    /// quarters without an option, and when the Raft leader's disk is nearly full. Reads and watches that need the removed history fail with
     /// [`Reason::Compacted`].
     pub fn keep_history(mut self, time: Duration) -> Self {
         self.unset_history();

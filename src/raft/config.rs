@@ -68,20 +68,17 @@ impl Timing {
 }
 
 /// How much history is kept for reads and watches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum History {
+    /// Keeps history for an hour, unless it is large.
+    #[default]
+    Bounded,
     /// Keeps history for at least this long. If the leader does not change, keeps it at most a tenth longer.
     For(Duration),
     /// Keeps at least this many revisions, and at most a tenth more.
     Revisions(u64),
     /// Keeps all history until a client compacts it.
     All,
-}
-
-impl Default for History {
-    fn default() -> Self {
-        Self::For(Duration::from_secs(3600))
-    }
 }
 
 impl History {
@@ -93,7 +90,7 @@ impl History {
                 "history must be kept for at least one second"
             }
             Self::Revisions(0) => "history must have at least one revision",
-            Self::For(_) | Self::Revisions(_) | Self::All => return Ok(self),
+            Self::Bounded | Self::For(_) | Self::Revisions(_) | Self::All => return Ok(self),
         };
         Err(Reason::BadOption { detail: detail.to_owned() }.into())
     }

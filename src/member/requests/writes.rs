@@ -31,7 +31,11 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
 use std::sync::Arc;
-use tokio::time::{Instant, timeout_at};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// How often a write that waits for space checks whether it can go on.
+const SPACE_CHECK_EVERY: Duration = Duration::from_millis(20);
 
 impl Gateway {
     /// Authorizes the writes of one call, and proposes those that the caller may make.
@@ -163,10 +167,40 @@ impl Gateway {
         if !self.context.may_serve() || !self.has_served_level(deadline).await {
             return not_appended(batch, Reason::NoLeader);
         }
+        if self.context.space.holds_writes() && !self.wait_for_space(batch, deadline).await {
+            return not_appended(batch, Reason::TooManyRequests);
+        }
         match &self.context.deployment {
             Some(deployment) => deployment.append(self, batch, forwarded, deadline, progress).await,
             None => self.append(batch, forwarded, deadline, progress).await,
         }
+    }
+
+    /// Waits while the leader [holds writes back](crate::member::space::quota::Space::holds_writes),
+    /// if one of `batch` needs space. Returns whether to append them.
+    fn wait_for_space<'a>(
+        &'a self,
+        batch: &'a [&Payload],
+        deadline: Instant,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            if !batch.iter().any(|payload| payload.proposal.summary.needs_space) {
+                return true;
+            }
+            // An answer that arrives in time tells the caller that the write had no effect.
+            let left = deadline.saturating_duration_since(Instant::now());
+            let until = self.before_answer(deadline).min(deadline - left / 10);
+            while self.context.space.holds_writes() {
+                let has_ended = *self.context.waits_ended.borrow();
+                let is_late = Instant::now() + SPACE_CHECK_EVERY >= until;
+                let leads = self.context.leader.current().is_me;
+                if has_ended || is_late || !leads || !self.caller.lets_writes_wait() {
+                    return false;
+                }
+                sleep(SPACE_CHECK_EVERY).await;
+            }
+            true
+        })
     }
 
     /// Whether the group's *level*, the version of its formats, lets this leader append. Only a leader

@@ -20,6 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// For how long history is kept by default.
+const DEFAULT_AGE: Duration = Duration::from_secs(3600);
 /// How often the number of revisions in the history is checked.
 const CHECK_HISTORY_EVERY: Duration = Duration::from_secs(1);
 /// `wait_interval` measures the time between two ticks in pieces of at most this length. If the leader changes, only
@@ -31,6 +33,7 @@ pub(crate) fn compact_history(local: Arc<LocalMember>, history: History) -> BoxF
     Box::pin(async move {
         match history {
             History::All => {}
+            History::Bounded => compact_by_age(&local, DEFAULT_AGE).await,
             History::For(time) => compact_by_age(&local, time).await,
             History::Revisions(kept) => compact_by_count(&local, kept).await,
         }

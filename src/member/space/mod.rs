@@ -3,6 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`history`] | compacts history by age or by count, and forgets inactive clients |
+//! | [`history_size`] | compacts history that is large, or would fill the quota |
 //! | [`quota`] | raises the space alarm when the quota or the disk is exhausted, and compacts history while it lasts |
 //! | [`full_leader`] | hands the leadership over if the leader's disk is nearly full |
 //! | [`log_limits`] | purges the log |
@@ -14,5 +15,6 @@
 pub(super) mod flushes;
 pub(super) mod full_leader;
 pub(super) mod history;
+pub(super) mod history_size;
 pub(super) mod log_limits;
 pub(crate) mod quota;

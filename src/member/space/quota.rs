@@ -2,13 +2,16 @@
 //!
 //! ```text
 //! shortage   begins when                                      history is compacted, half by half
-//! rows       the stored rows reach the quota                  yes
+//! rows       the rows reach the quota, and not by history     yes
 //! tables     free disk space + free pages < the reserve       only if there is no `log` shortage
 //! log        free disk space < half of the reserve            no
 //!
 //! any shortage on the leader ──────▶ alarm (a log entry) ─▶ writes that need space are refused
 //! `tables` or `log` on any member ─▶ that member purges its log earlier
 //! ```
+//!
+//! Until the leader knows that the quota is reached by rows that [no compaction](super::history_size) can free, writes
+//! wait instead.
 //!
 //! The *reserve* is the disk space that should stay free. There are two thresholds because the *tables* (the state's
 //! LMDB file) can reuse their free pages, while the log needs free space on the disk. A member whose disk is full
@@ -49,23 +52,37 @@ pub(crate) struct Space {
     /// The directory of the log, if it is not in the data directory.
     log_dir: Option<PathBuf>,
     is_disk_short: AtomicBool,
+    /// Whether a compaction could not help if the quota is reached.
+    pub(super) is_quota_of_data: AtomicBool,
 }
 
 impl Space {
-    pub(crate) fn new(local: Arc<LocalMember>, quota: Quota, log_dir: Option<PathBuf>) -> Self {
-        Self { local, quota, log_dir, is_disk_short: AtomicBool::new(false) }
+    pub(crate) fn new(
+        local: Arc<LocalMember>,
+        quota: Quota,
+        history: History,
+        log_dir: Option<PathBuf>,
+    ) -> Self {
+        let is_quota_of_data = AtomicBool::new(history == History::All);
+        Self { local, quota, log_dir, is_disk_short: AtomicBool::new(false), is_quota_of_data }
     }
 
     /// Whether this member refuses writes that need space. Every member does so while the *space alarm*, a flag in the
-    /// replicated state, is raised. A leader whose quota or disk is exhausted refuses them even before it has raised
+    /// replicated state, is raised. A leader whose disk is exhausted refuses them even before it has raised
     /// the alarm.
     pub(crate) fn is_short_of_room(&self) -> bool {
         let Ok(version) = self.local.state.version() else { return false };
         // Only the space of the leader counts. Otherwise a follower without space could go on refusing writes that the
         // leader would accept.
+        version.is_short_of_room() || (self.is_disk_short() && self.local.leader.current().is_me)
+    }
+
+    /// Whether the leader has to hold back the writes that need space: the quota may be reached. A
+    /// flush, a compaction or the alarm soon ends that.
+    pub(crate) fn holds_writes(&self) -> bool {
+        let Ok(version) = self.local.state.version() else { return false };
         let used = self.local.state.used() + version.bytes_ahead();
-        let is_full = || self.quota.is_short(used, false) || self.is_disk_short();
-        version.is_short_of_room() || (self.local.leader.current().is_me && is_full())
+        self.quota.is_short(used, false) && !version.is_short_of_room()
     }
 
     /// Whether this member's disk was nearly full at the latest check.
@@ -90,7 +107,8 @@ impl Shortage {
     /// free space to end it, so that the alarm does not flap.
     fn of(space: &Space, was_short: bool) -> Self {
         let state = &space.local.state;
-        let rows = space.quota.is_short(state.used(), was_short);
+        let rows = space.quota.is_short(state.used(), was_short)
+            && (was_short || space.is_quota_of_data.load(Ordering::Relaxed));
         // Entries that are applied in memory, but not yet written to the tables, will need disk space too.
         let ahead = state.version().map_or(0, |version| version.bytes_ahead());
         let (tables, log) = match state.disk() {
@@ -134,6 +152,8 @@ pub(crate) fn watch_space(space: Arc<Space>) -> BoxFuture<'static, ()> {
             let was_short = version.is_short_of_room();
             let shortage = Shortage::of(&space, was_short);
             space.is_disk_short.store(shortage.tables || shortage.log, Ordering::Relaxed);
+            let is_near_quota = local.state.used() > space.quota.0 / 4 * 3;
+            local.state.is_space_scarce.store(was_short || is_near_quota, Ordering::Relaxed);
             if shortage.is_any() != was_short && local.leader.current().is_me {
                 let (used, quota) = (local.state.used(), space.quota.0);
                 match shortage {

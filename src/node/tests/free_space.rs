@@ -195,10 +195,7 @@ async fn a_used_up_quota_stops_writes_until_there_is_space() {
     let refused = loop {
         match client.put(format!("k{written}"), value.clone()).await {
             Ok(_) => written += 1,
-            Err(error) if node.status().bytes_in_use >= node.status().quota => break error,
-            // A write can be refused before the quota is reached, because the size of unflushed data is overestimated.
-            // Retry after a pause.
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            Err(error) => break error,
         }
         assert!(written < 2000, "nothing stops it");
     };
@@ -224,29 +221,23 @@ async fn a_used_up_quota_stops_writes_until_there_is_space() {
     assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error:?}");
 }
 
-/// When the quota is used up, the leader compacts history on its own, even if the retention period has not passed.
-#[tokio::test]
-async fn history_is_compacted_early_when_space_is_needed() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::builder(dir.path()).heartbeat(HEARTBEAT).quota(4 << 20).solo();
-    let node = timeout(LONG, node).await.expect("it hangs").unwrap();
-    let client = node.client();
-    let value = "v".repeat(64 << 10);
-    let writes = async {
-        let mut refused = 0;
-        // Overwrite one key, so that all values but the last are history that the leader can compact.
-        for _ in 0..80 {
-            while let Err(error) = client.put("k", value.clone()).await {
-                assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
-                refused += 1;
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_gives_way_before_a_write_is_refused() {
+    let (dir, hour) = (tempfile::tempdir().unwrap(), Duration::from_secs(3600));
+    let builder = |name| Node::builder(dir.path().join(name)).heartbeat(HEARTBEAT).quota(4 << 20);
+    for builder in [builder("default"), builder("explicit").keep_history(hour)] {
+        let node = timeout(LONG, builder.solo()).await.expect("it hangs").unwrap();
+        let (client, value) = (node.client(), "v".repeat(64 << 10));
+        let first = client.put("k", "").await.unwrap();
+        // All values but the last are history, and together they are five times the quota.
+        for _ in 0..40 {
+            let puts = (0..8).map(|_| client.put("k", value.clone()).into_future());
+            try_join_all(puts).await.unwrap();
+            assert!(node.status().bytes_in_use < 6 << 20);
         }
-        refused
-    };
-    assert!(timeout(3 * LONG, writes).await.expect("there is space again") > 0);
-    assert_eq!(client.get("k").await.unwrap().unwrap().version, 80);
-    node.shutdown().await.unwrap();
+        assert_eq!(client.get("k").at(first).await.unwrap_err().kind(), ErrorKind::Compacted);
+        node.shutdown().await.unwrap();
+    }
 }
 
 /// An application may compact history itself, for example up to the revision of its slowest reader. The leader must

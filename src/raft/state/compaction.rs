@@ -9,7 +9,7 @@
 //! Each step syncs the disk, which delays writes, and all members compact at the same time. The pauses limit that
 //! delay: without them the group's slowest writes take three times as long (measured with `quorate-bench calm`).
 //!
-//! Freeing the space is not urgent until the storage quota is reached. But the removal must keep up with the writes: if
+//! Freeing the space is not urgent until the storage quota is near. But the removal must keep up with the writes: if
 //! a new compaction arrives before the rows of the previous one are removed, the pauses get shorter, down to zero.
 //!
 //! No progress is stored. Compacted history is at the front of the tables, so a restarted member looks for it there.
@@ -50,7 +50,7 @@ impl StepSize {
 
     /// Returns the pause after a step that took `took`, and sizes the next step so that it takes about `STEP`.
     ///
-    /// `is_waited_for` means that writes are being rejected for lack of space; it turns the pauses off. Without pauses
+    /// `is_waited_for` means that writes need the space; it turns the pauses off. Without pauses
     /// the steps double in size, up to the maximum: larger steps need fewer syncs, and so free the space sooner.
     fn after(&mut self, took: Duration, is_waited_for: bool) -> Duration {
         if is_waited_for {
@@ -89,7 +89,7 @@ pub(crate) fn compact_in_steps(state: Arc<State>) -> BoxFuture<'static, ()> {
                     requested = *requests.borrow_and_update();
                     step_size.hurry();
                 }
-                let is_waited_for = state.version().is_ok_and(|version| version.is_short_of_room());
+                let is_waited_for = state.is_space_scarce.load(Ordering::Relaxed);
                 sleep(step_size.after(took, is_waited_for)).await;
             }
             // `Release`: a thread that sees the new `completed` also sees the sizes of the tables

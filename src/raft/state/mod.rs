@@ -84,7 +84,7 @@ use hash_checkpoints::{HashCheckpoints, HashReport};
 use repair_sources::RepairSources;
 use running_backups::Backups;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 #[cfg(feature = "bench")]
@@ -170,6 +170,8 @@ pub(crate) struct State {
     /// While the log exceeds `log_bytes_max`: the index up to which it is purged, even if a follower still needs the
     /// entries. Otherwise 0.
     pub(crate) log_cut: AtomicU64,
+    /// Whether writes are refused for lack of space, or soon will be. Compaction then makes no pauses.
+    pub(crate) is_space_scarce: AtomicBool,
     /// The disk space that a test simulates.
     #[cfg(test)]
     pub(crate) pretended: Mutex<Option<lmdb::DiskSpace>>,
@@ -251,6 +253,7 @@ impl State {
             free: AtomicU64::new(free),
             log_bytes_max: AtomicU64::new(0),
             log_cut: AtomicU64::new(0),
+            is_space_scarce: AtomicBool::new(false),
             #[cfg(test)]
             pretended: Mutex::default(),
             progress: watch::Sender::new(progress),

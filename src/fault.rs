@@ -102,6 +102,7 @@ named! {
         ExpireOutlivesTerm, NewLeaderShortensLeases, LockWithoutRecheck,
         // History and watches.
         WatchSkipsWhenItResumes, LateFollowIsAnswered, CompactionOneTooFar,
+        DeferredRowsAreNotRebuilt,
         // Snapshots.
         SnapshotWithOtherMeta,
         // Hash comparison and repair.

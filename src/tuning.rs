@@ -83,6 +83,10 @@ pub struct Tuning {
     /// test how a group's level rises.
     pub connection_level_min: u16,
 
+    /// When writes to the table of the current keys are deferred.
+    pub deferral: DeferralTuning,
+    /// The fewest rows that a step of a compaction removes. A step may have 16 times as many.
+    pub compaction_rows_min: usize,
     /// When and how fast a member replaces the file of its tables with a smaller copy.
     pub defragmentation: DefragmentTuning,
     /// When and how a member checks all its rows for damage.
@@ -113,6 +117,32 @@ pub struct DefragmentTuning {
     /// The upper limit for the doubling pause between two copies. The member should still try several times a day: a
     /// group that writes too fast for a copy now is probably quieter at another hour.
     pub rest_max: Duration,
+}
+
+/// The limits for the overwrites that wait in memory, so that each written page has several of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeferralTuning {
+    /// A flush with fewer changes defers none, because it is cheap anyway.
+    pub changes_min: usize,
+    /// Nothing is deferred for a smaller table, whose pages each get several changes of a large flush.
+    pub table_bytes_min: u64,
+    /// The most memory for deferred rows.
+    pub bytes_max: usize,
+    /// A row waits for about this many later changes at most. A start reads them all.
+    pub changes_max: u64,
+    /// The largest size of the runs of neighbouring rows that are written together.
+    pub bucket_bytes: usize,
+}
+
+impl DeferralTuning {
+    /// Limits that a few keys reach.
+    const SMALL: Self = Self {
+        changes_min: 2,
+        table_bytes_min: 0,
+        bytes_max: 2 << 10,
+        changes_max: 200,
+        bucket_bytes: 200,
+    };
 }
 
 /// The timing and the limits of the scans that check all rows.
@@ -156,6 +186,14 @@ impl Tuning {
         shutdown_grace: Duration::from_secs(5),
         lmdb_close_timeout: Duration::from_secs(5),
         connection_level_min: 6,
+        deferral: DeferralTuning {
+            changes_min: 1000,
+            table_bytes_min: 4 << 20,
+            bytes_max: 32 << 20,
+            changes_max: 1 << 19,
+            bucket_bytes: 64 << 10,
+        },
+        compaction_rows_min: 500,
         defragmentation: DefragmentTuning {
             free_percent: 50,
             free_bytes: 64 << 20,
@@ -180,6 +218,7 @@ impl Tuning {
     const UNIT_TESTS: Self = Self {
         cache_bytes: 512 << 10,
         cache_indexed_bytes: 16 << 10,
+        deferral: DeferralTuning::SMALL,
         read_keys_max: 20_000,
         expired_keys_max: 1000,
         direct_write_calls: 3,
@@ -205,6 +244,8 @@ impl Tuning {
         flush_collect_time: Duration::ZERO,
         cache_bytes: 512 << 10,
         cache_indexed_bytes: 16 << 10,
+        deferral: DeferralTuning::SMALL,
+        compaction_rows_min: 2,
         long_lease_ttl: Duration::from_millis(1500),
         client_idle: Duration::from_secs(30),
         direct_write_calls: 3,

@@ -60,6 +60,8 @@ impl Level {
     pub(crate) const SEALED_ANCHOR: Self = Self(6);
     /// The first level at which each member shows a change only when the anchor has it.
     pub(crate) const SAVED_READS: Self = Self(7);
+    /// The first level at which `latest` may lag behind the history, and compacted changes may lack their values.
+    pub(crate) const DEFERRED_WRITES: Self = Self(7);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

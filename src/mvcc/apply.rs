@@ -29,6 +29,7 @@
 use super::auth::{AuthState, PolicyRecord};
 use super::batch::{Batch, HashCheckpoint, LeaseChange};
 use super::dedup::{Clients, Outcome};
+use super::deferred::DeferredRows;
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, Memtables, RecentFlushes};
 use super::plan::{LeaseKeyCounts, Plan, PlanStep, check_budget};
@@ -146,6 +147,7 @@ impl Core {
         &mut self,
         entries: impl IntoIterator<Item = &'a CommittedEntry, IntoIter: Clone>,
     ) -> Result<Batch, Fault> {
+        let deferred = self.store.pending.deferred.load_full();
         let (txn, entries) = (self.store.writers_txn()?, entries.into_iter());
         let first_change = self.active.changes.len();
         let before = self.head;
@@ -156,6 +158,7 @@ impl Core {
             active: &self.active,
             frozen: self.frozen.as_ref(),
             recent: &self.recent,
+            deferred: &deferred,
             clients: &mut self.clients,
             lease_keys: &mut self.lease_keys,
             head: &mut self.head,
@@ -285,6 +288,7 @@ pub(super) struct Writer<'core> {
     pub(super) active: &'core Memtable,
     frozen: Option<&'core Arc<Memtable>>,
     recent: &'core RecentFlushes,
+    deferred: &'core DeferredRows,
     clients: &'core mut Clients,
     pub(super) lease_keys: &'core mut LeaseKeyCounts,
     pub(super) head: &'core mut Head,
@@ -613,6 +617,7 @@ impl<'core> Writer<'core> {
         Reader {
             memtables: Memtables::of_writer(self.active, self.frozen),
             recent: self.recent,
+            deferred: self.deferred,
             txn: self.txn,
             tables: self.tables,
             revision: self.revision(),

@@ -21,6 +21,10 @@
 //! A large value can still be current when the put that wrote it is compacted. Its row is therefore deleted later,
 //! together with the change that *replaced* the value.
 //!
+//! These values lie at random places in `val`, and each would cost a page. So from [`Level::DEFERRED_WRITES`] on, a
+//! large compaction is a [`Sweep`]: it lists the values of up to millions of changes, deletes them in the order of
+//! their pages, and only then deletes the changes.
+//!
 //! Physical compaction does not store its progress: it always continues with the first remaining row of `ev`.
 //!
 //! History can also be compacted by age, although the state machine has no clock. The leader proposes a
@@ -34,13 +38,35 @@ use super::read::OpError;
 use super::records::{KeyChange, StoredValue, Table, TableRow, Tombstone};
 use super::store::Store;
 use super::tables::{self, Tables};
+use crate::api::level::Level;
 use crate::api::{Applied, Position};
 use crate::error::{Fault, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb;
 use crate::types::Revision;
+use crate::util::poison::IgnorePoison;
 use heed::{RoTxn, RwTxn};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
+
+/// The most values that a sweep lists. Each takes 16 bytes of memory.
+const SWEPT_VALUES_MAX: usize = 1 << 21;
+/// A step that only reads changes takes this many times as many rows as one that deletes them.
+const READ_FACTOR: usize = 8;
+/// In a smaller table of values, even a small sweep finds several values on each page.
+const LARGE_TABLE_BYTES: u64 = 16 << 20;
+
+/// The progress of a compaction that takes several steps.
+#[derive(Debug, Default)]
+pub(super) enum Sweep {
+    #[default]
+    Idle,
+    /// Reads the changes from `next` up to `end`, and lists the large values that they have replaced.
+    Listing { next: Position, end: Position, values: Vec<Position> },
+    /// Deletes the `values` of the changes before `end`. They are sorted from the last to the first.
+    Values { end: Position, values: Vec<Position> },
+    /// Deletes the changes before `end`, whose values are gone.
+    Changes { end: Position },
+}
 
 impl Writer<'_> {
     /// Applies a `Compact` command: makes the history below revision `at` unreadable. Deletes no rows yet.
@@ -81,21 +107,6 @@ impl Writer<'_> {
     }
 }
 
-/// Deletes up to `rows_max` compacted changes and their related rows. Returns true if no compacted change is left.
-pub(super) fn step(env: &lmdb::Env, tables: Tables, rows_max: usize) -> Result<bool, Fault> {
-    assert!(rows_max > 0, "a compaction step must delete at least one row");
-    let mut txn = env.write_txn()?;
-    let dead = dead_changes(&txn, tables, rows_max)?;
-    for (at, change) in &dead {
-        delete(&mut txn, tables, *at, change)?;
-    }
-    if !dead.is_empty() {
-        failpoint(Failpoint::CompactStepWritten);
-        txn.commit().map_err(lmdb::failed(env))?;
-    }
-    Ok(dead.len() < rows_max)
-}
-
 /// The size of the history that remains after a compaction up to revision `newest`: the changes of this revision and
 /// the values that they replaced. Compaction can delete them only after a later revision exists.
 ///
@@ -121,28 +132,40 @@ pub(super) fn bytes_held(txn: &RoTxn<'_>, tables: Tables, newest: Revision) -> R
     Ok(pages + large.sum::<Result<u64, Fault>>()?)
 }
 
-/// Up to `rows_max` of the oldest changes below the compact revision.
-fn dead_changes(
-    txn: &RoTxn<'_>,
-    tables: Tables,
-    rows_max: usize,
-) -> Result<Vec<(Position, KeyChange)>, Fault> {
-    let head: Head = tables.meta(txn)?;
+/// The first position that is not compacted.
+fn first_kept(head: &Head) -> Position {
     let mut first_kept = head.compact_revision;
     if mutant(Mutant::CompactionOneTooFar) {
         first_kept = first_kept.next().min(head.revision);
     }
-    let end = tables::position_key(Position::start_of(first_kept));
-    let rows = tables.range(txn, Table::Events, Bound::Unbounded, Bound::Excluded(&end))?;
-    let dead = rows.take(rows_max).map(|row| {
+    Position::start_of(first_kept)
+}
+
+/// Up to `rows_max` of the first changes in a range of the history.
+fn changes_in(
+    store: &Store,
+    range: Range<Position>,
+    rows_max: usize,
+) -> Result<Vec<(Position, KeyChange)>, Fault> {
+    let [start, end] = [range.start, range.end].map(tables::position_key);
+    let (txn, tables) = (store.writers_txn()?, store.tables);
+    let rows = tables.range(&txn, Table::Events, Bound::Included(&start), Bound::Excluded(&end))?;
+    let changes = rows.take(rows_max).map(|row| {
         let (key, row) = row?;
         let at = tables::parse_position_key(key).ok_or_else(|| Table::Events.corrupt(key))?;
         Ok((at, KeyChange::decode(key, row)?))
     });
-    dead.collect()
+    changes.collect()
 }
 
-fn delete(
+/// The position of the large value that a change has replaced.
+fn replaced_value(change: &KeyChange) -> Option<Position> {
+    let prev = change.prev.as_ref()?;
+    matches!(prev.value, StoredValue::Large { .. }).then_some(prev.modified)
+}
+
+/// Deletes the rows of a change, except for its value.
+fn delete_change(
     txn: &mut RwTxn<'_>,
     tables: Tables,
     at: Position,
@@ -160,19 +183,121 @@ fn delete(
     {
         tables.remove(txn, Table::Tombstones, &change.key)?;
     }
-    if let Some(prev) = &change.prev
-        && let StoredValue::Large { .. } = prev.value
-    {
-        tables.remove(txn, Table::Values, &tables::position_key(prev.modified))?;
-    }
     Ok(())
 }
 
 impl Store {
-    /// Deletes up to `rows_max` compacted changes. Returns true if none is left. Only the thread that writes the tables
+    /// Deletes up to `rows_max` compacted changes, or prepares that. Returns true if none is left. Only the thread that writes the tables
     /// may call this. It does so in short steps, so that its flushes of new changes to disk never wait long.
     pub(crate) fn compact_step(&self, rows_max: usize) -> Result<bool, Fault> {
-        step(&self.env, self.tables, rows_max)
+        assert!(rows_max > 0, "a compaction step must delete at least one row");
+        let mut sweep = self.pending.sweep.lock().ignore_poison();
+        *sweep = match std::mem::take(&mut *sweep) {
+            Sweep::Idle => return self.begin_compacting(&mut sweep, rows_max),
+            Sweep::Listing { next, end, values } => {
+                self.list_values(next..end, values, rows_max)?
+            }
+            Sweep::Values { end, mut values } => {
+                let step = values.split_off(values.len().saturating_sub(rows_max));
+                self.delete_rows(&[], step.into_iter().rev())?;
+                if values.is_empty() {
+                    Sweep::Changes { end }
+                } else {
+                    Sweep::Values { end, values }
+                }
+            }
+            Sweep::Changes { end } => {
+                let all = Position::start_of(0.into())..end;
+                let dead = changes_in(self, all, rows_max)?;
+                self.delete_rows(&dead, std::iter::empty())?;
+                if dead.len() < rows_max { Sweep::Idle } else { Sweep::Changes { end } }
+            }
+        };
+        Ok(false)
+    }
+
+    /// The step while no sweep runs. It removes a small compaction at once, and begins a sweep for a large one.
+    fn begin_compacting(&self, sweep: &mut Sweep, rows_max: usize) -> Result<bool, Fault> {
+        let head: Head = self.read_head()?.0;
+        let (start, kept) = (Position::start_of(0.into()), first_kept(&head));
+        // The deferred rows are rebuilt from their changes after a crash, so these have to stay.
+        let end = self.pending.deferred.load().since().map_or(kept, |since| since.min(kept));
+        let dead = changes_in(self, start..end, rows_max)?;
+        let is_all = dead.len() < rows_max;
+        if dead.is_empty() && end < kept {
+            self.write_deferred()?;
+        } else if is_all || head.level < Level::DEFERRED_WRITES {
+            self.delete_rows(&dead, dead.iter().filter_map(|(_, change)| replaced_value(change)))?;
+        } else {
+            *sweep = Sweep::Listing { next: start, end, values: Vec::new() };
+        }
+        Ok(is_all && end == kept)
+    }
+
+    fn list_values(
+        &self,
+        range: Range<Position>,
+        mut values: Vec<Position>,
+        rows_max: usize,
+    ) -> Result<Sweep, Fault> {
+        let rows_max = rows_max.saturating_mul(READ_FACTOR);
+        let dead = changes_in(self, range.clone(), rows_max)?;
+        values.extend(dead.iter().filter_map(|(_, change)| replaced_value(change)));
+        let after = |(at, _): &(Position, KeyChange)| Position { sub: at.sub + 1, ..*at };
+        let next = dead.last().map_or(range.end, after);
+        if dead.len() == rows_max && values.len() < SWEPT_VALUES_MAX {
+            return Ok(Sweep::Listing { next, end: range.end, values });
+        }
+        values.sort_unstable_by(|one, other| other.cmp(one));
+        Ok(Sweep::Values { end: next, values })
+    }
+
+    /// Deletes changes and large values in one transaction.
+    fn delete_rows(
+        &self,
+        changes: &[(Position, KeyChange)],
+        values: impl Iterator<Item = Position>,
+    ) -> Result<(), Fault> {
+        let mut values = values.peekable();
+        if changes.is_empty() && values.peek().is_none() {
+            return Ok(());
+        }
+        let (mut txn, tables) = (self.env.write_txn()?, self.tables);
+        for (at, change) in changes {
+            delete_change(&mut txn, tables, *at, change)?;
+        }
+        for at in values {
+            // A sweep before a restart may have deleted the value.
+            tables.remove_if_exists(&mut txn, Table::Values, &tables::position_key(at))?;
+        }
+        failpoint(Failpoint::CompactStepWritten);
+        txn.commit().map_err(lmdb::failed(&self.env))
+    }
+
+    /// Whether the next sweep would write much less for each value if it had more of them. That
+    /// holds until it has about one for each key.
+    pub(crate) fn is_sweep_too_small(&self) -> Result<bool, Fault> {
+        // A step holds this lock while it writes, and only the caller starts one.
+        if !matches!(*self.pending.sweep.lock().ignore_poison(), Sweep::Idle) {
+            return Ok(false);
+        }
+        let txn = self.writers_txn()?;
+        let head: Head = self.tables.meta(&txn)?;
+        let first = self.tables.seek(&txn, Table::Events, &[0])?;
+        let Some(first) = first.and_then(|(key, _)| tables::parse_position_key(key)) else {
+            return Ok(false);
+        };
+        let deferred = self.pending.deferred.load().since();
+        let end =
+            deferred.map_or(head.compact_revision, |at| at.revision.min(head.compact_revision));
+        // A revision can have many changes, so count rows: those of the history, in proportion.
+        let revisions = |end: Revision| u128::from(end.get().saturating_sub(first.revision.get()));
+        let rows = u128::from(self.tables.count(&txn, Table::Events)?);
+        let dead = rows * revisions(end) / revisions(head.revision.next()).max(1);
+        Ok(head.level >= Level::DEFERRED_WRITES
+            && first.revision < head.compact_revision
+            && dead < u128::from(head.keys).min(SWEPT_VALUES_MAX as u128)
+            && self.tables.bytes(&txn, Table::Values)? >= LARGE_TABLE_BYTES)
     }
 
     /// The approximate size of all rows. LMDB reuses the space of deleted rows before the file grows.

@@ -48,7 +48,7 @@
 //! |---|---|
 //! | `apply`, `batch`, `plan`, `lease`, `compact`, `dedup` | the rules for commands |
 //! | `auth`, `policy`, `policy_changes`, `rights`, `tokens` | users, roles and tokens, and the right that each operation needs |
-//! | `memtable`, `versioned_map`, `store` | the state in memory and on disk, and flushes from one to the other |
+//! | `memtable`, `versioned_map`, `store`, `deferred` | the state in memory and on disk, and flushes from one to the other |
 //! | `records`, `tables`, `hash` | the format of the tables |
 //! | `view`, `read`, `page`, `events`, `lease_keys`, `row_cursor` | reads and watches |
 //! | `verify`, `history_size` | checks of a whole state, and the size of its history |
@@ -61,6 +61,7 @@ mod backup;
 mod batch;
 mod compact;
 mod dedup;
+mod deferred;
 mod events;
 mod excerpt;
 mod first_revision;

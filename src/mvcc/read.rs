@@ -32,6 +32,7 @@
 //! - No answer depends on how far this member has flushed, or which compacted rows it has deleted. Rows of compacted
 //!   revisions are ignored, and a chain ends at the compact revision.
 
+use super::deferred::DeferredRows;
 use super::memtable::{ChangeRef, MemtableChange, Memtables, RecentFlushes};
 use super::records::{Image, KeyChange, LeaseRow, StoredValue, Table, TableRow, Tombstone};
 use super::row_cursor::RowCursor;
@@ -52,6 +53,7 @@ use std::time::Duration;
 pub(super) struct Reader<'a> {
     pub(super) memtables: Memtables<'a>,
     pub(super) recent: &'a RecentFlushes,
+    pub(super) deferred: &'a DeferredRows,
     pub(super) txn: &'a RoTxn<'a>,
     pub(super) tables: Tables,
     /// The newest visible revision. For the thread that applies entries, this revision can be unfinished.
@@ -61,14 +63,15 @@ pub(super) struct Reader<'a> {
 
 /// The state of a key that a scan has found: an encoded row, which is decoded only on demand, or a decoded `Image`.
 pub(super) enum Scanned<'a> {
-    RawRow(&'a [u8]),
+    /// A row of `latest`, and the rows that replace some of those.
+    RawRow(&'a [u8], &'a DeferredRows),
     Image(Image),
 }
 
 impl Scanned<'_> {
     pub(super) fn image(self, key: &[u8]) -> Result<Image, Fault> {
         match self {
-            Self::RawRow(row) => Image::decode(key, row),
+            Self::RawRow(row, deferred) => Image::decode(key, deferred.get(key).unwrap_or(row)),
             Self::Image(image) => Ok(image),
         }
     }
@@ -105,6 +108,14 @@ impl<'a> Reader<'a> {
     pub(super) fn image(&self, key: &[u8]) -> Result<Option<Image>, Fault> {
         match self.memtables.newest_change(key).or_else(|| self.recent.newest_change(key)) {
             Some(made) => Ok(made.new.clone()),
+            None => self.flushed_image(key),
+        }
+    }
+
+    /// The state of a key after the last flush.
+    fn flushed_image(&self, key: &[u8]) -> Result<Option<Image>, Fault> {
+        match self.deferred.get(key) {
+            Some(row) => Image::decode(key, row).map(Some),
             None => self.tables.find(self.txn, key),
         }
     }
@@ -232,7 +243,7 @@ impl<'a> Reader<'a> {
         let mut rows = self.cursor(Table::Latest, range, order)?;
         for (key, made) in self.memtables.lasting_changes(tables::bounds(range), order) {
             while let Some((row_key, row)) = rows.take_below(key)? {
-                if visit(row_key, Scanned::RawRow(row))?.is_break() {
+                if visit(row_key, Scanned::RawRow(row, self.deferred))?.is_break() {
                     return Ok(());
                 }
             }
@@ -244,7 +255,7 @@ impl<'a> Reader<'a> {
             }
         }
         while let Some((row_key, row)) = rows.take()? {
-            if visit(row_key, Scanned::RawRow(row))?.is_break() {
+            if visit(row_key, Scanned::RawRow(row, self.deferred))?.is_break() {
                 return Ok(());
             }
         }
@@ -318,6 +329,7 @@ impl<'a> Reader<'a> {
             let image = match is_current {
                 // No memtable has a change of this key, so its row in `latest` is its current state.
                 Some(row) if !is_in_memtable => {
+                    let row = self.deferred.current(Table::Latest, &key, row);
                     Some(Image::decode(&key, row)?).filter(|image| image.modified.revision <= at)
                 }
                 _ => None,
@@ -569,7 +581,7 @@ impl<'a> Reader<'a> {
     fn newest_in_tables(&self, key: &[u8]) -> Result<Option<Position>, Fault> {
         let newest = match self.memtables.oldest(key, Position::start_of(Revision::FIRST)) {
             Some(oldest) => self.memtables.change_at(oldest).before(),
-            None => match self.tables.find::<Image>(self.txn, key)? {
+            None => match self.flushed_image(key)? {
                 Some(image) => Some(image.modified),
                 None => self.tables.find::<Tombstone>(self.txn, key)?.map(|tombstone| tombstone.at),
             },

@@ -36,6 +36,7 @@
 //! - Once the parser has returned an error (a *refusal*), all later calls fail too.
 
 use super::dedup::ClientRow;
+use super::deferred::DeferredSince;
 use super::head::Head;
 use super::records::{Image, KeyChange, LargeValue, MetaRow, Table, TableRow, Tombstone, content};
 use super::store::{Store, open_environment};
@@ -171,8 +172,10 @@ impl SnapshotReader {
         let start = after.as_ref().map(|key| &key[..]);
         for row in state.tables.range(state.txn, table, start, Bound::Unbounded)? {
             let (key, row) = row?;
+            let row = state.deferred.current(table, key, row);
             seen += 1;
             let is_needed = match (&mut *reduced_head, table) {
+                (_, Table::Meta) if key == DeferredSince::KEY => false,
                 (None, _) => is_needed(view, table, key, row)?,
                 (Some(_), Table::Values) => is_current_value(view, key, row)?,
                 (Some(head), Table::Dedup) => {
@@ -545,6 +548,9 @@ impl SnapshotParser {
             && (last, last_key) >= (table, key)
         {
             return Err(self.damaged("the rows of the snapshot are out of order", row_id()));
+        }
+        if *table == Table::Meta && key == DeferredSince::KEY {
+            return Err(self.damaged("a row that only the tables of a member have", row_id()));
         }
         let Err(fault) = check_row(*table, key, row) else { return Ok(()) };
         match fault.reason() {

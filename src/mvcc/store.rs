@@ -11,7 +11,8 @@
 //! ```
 //!
 //! A key that changed a thousand times gets a thousand rows of history and one row in `latest`. The rows of
-//! `latest` are written in key order, so that each page is written once.
+//! `latest` are written in key order, so that each page is written once. In a large table, overwrites are
+//! [deferred](super::deferred).
 //!
 //! Invariants
 //! - After a flush, the log position in the tables is that of the last entry in the frozen memtable. The log must be on
@@ -19,21 +20,24 @@
 //! - Only one thread writes to the tables.
 
 use super::auth::AuthState;
+use super::compact::Sweep;
 use super::dedup::{ChangedClients, ClientRow};
+use super::deferred::{DeferredRow, DeferredRows, DeferredSince};
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, MemtableLengths, Memtables, RecentFlushes};
-use super::records::{Format, KeyChange, LargeValue, MembershipRow, Table, Tombstone};
+use super::records::{Format, KeyChange, LargeValue, MembershipRow, Table, TableRow, Tombstone};
 use super::tables::{self, Tables};
 use crate::api::Position;
 use crate::error::{Fault, Reason};
 use crate::fault::{Failpoint, failpoint};
 use crate::lmdb::{self, OwnedReadTxn};
 use crate::util::poison::IgnorePoison;
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use heed::RwTxn;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 /// The maximum number of simultaneous views. Each `View` holds a read transaction of LMDB.
@@ -51,6 +55,16 @@ pub(crate) struct Store {
     pub(super) tables: Tables,
     pub(super) newest: NewestHead,
     views: Arc<AtomicU32>,
+    pub(super) pending: Arc<PendingWrites>,
+}
+
+/// The work on the tables that is left for later commits.
+#[derive(Default)]
+pub(super) struct PendingWrites {
+    pub(super) deferred: ArcSwap<DeferredRows>,
+    /// Held from a commit until `deferred` has the rows of that commit.
+    pub(super) committing: Mutex<()>,
+    pub(super) sweep: Mutex<Sweep>,
 }
 
 impl std::fmt::Debug for Store {
@@ -68,12 +82,49 @@ impl Store {
     pub(crate) fn open_with(dir: &Path, map_bytes: usize, sync: lmdb::Sync) -> Result<Self, Fault> {
         let env = open_environment(dir, map_bytes, sync)?;
         let (file, tables) = (lmdb::DataFile::of(&env)?, Tables::open(&env)?);
-        Ok(Self::of(file, env, tables))
+        let store = Self::of(file, env, tables);
+        store.rebuild_deferred()?;
+        Ok(store)
+    }
+
+    fn rebuild_deferred(&self) -> Result<(), Fault> {
+        let txn = self.writers_txn()?;
+        let Some(since) = self.tables.find_meta::<DeferredSince>(&txn)? else { return Ok(()) };
+        let _walk = self.walk();
+        self.pending.deferred.store(Arc::new(DeferredRows::rebuild(&txn, self.tables, since)?));
+        Ok(())
+    }
+
+    /// Commits `txn`, after which the rows `deferred` are those that `latest` lacks.
+    pub(super) fn commit(&self, mut txn: RwTxn<'_>, deferred: DeferredRows) -> Result<(), Fault> {
+        deferred.note_since(&mut txn, self.tables)?;
+        let _committing = self.pending.committing.lock().ignore_poison();
+        txn.commit().map_err(lmdb::failed(&self.env))?;
+        self.pending.deferred.store(Arc::new(deferred));
+        Ok(())
+    }
+
+    /// Writes some deferred rows, and returns whether none is left. Only the thread that writes the
+    /// tables may call this.
+    pub(crate) fn write_deferred(&self) -> Result<bool, Fault> {
+        let mut deferred = DeferredRows::clone(&self.pending.deferred.load());
+        if deferred.is_empty() {
+            return Ok(true);
+        }
+        let mut txn = self.env.write_txn()?;
+        deferred.write_some(&mut txn, self.tables)?;
+        let is_done = deferred.is_empty();
+        failpoint(Failpoint::CompactStepWritten);
+        self.commit(txn, deferred).map(|()| is_done)
+    }
+
+    pub(crate) fn has_deferred_rows(&self) -> bool {
+        !self.pending.deferred.load().is_empty()
     }
 
     pub(super) fn of(file: lmdb::DataFile, env: lmdb::Env, tables: Tables) -> Self {
         let (newest, views) = (NewestHead::default(), Arc::default());
-        Self { file: Arc::new(file), env, tables, newest, views }
+        Self { file: Arc::new(file), env, tables, newest, views, pending: Arc::default() }
     }
 
     /// Whether `self` and `other` are handles to the same tables. Comparing their paths is enough, because a node never
@@ -351,7 +402,8 @@ impl Flush {
         failpoint(Failpoint::FlushBegun);
         let tables = store.tables;
         write_history(&mut txn, tables, memtable)?;
-        write_latest(&mut txn, tables, memtable)?;
+        let mut deferred = DeferredRows::clone(&store.pending.deferred.load());
+        write_latest(&mut txn, tables, self, &mut deferred)?;
         write_leases(&mut txn, tables, memtable)?;
         write_clients(&mut txn, tables, clients)?;
         if let Some(membership) = membership {
@@ -363,7 +415,7 @@ impl Flush {
         }
         tables.put_meta(&mut txn, head)?;
         failpoint(Failpoint::FlushWritten);
-        txn.commit().map_err(lmdb::failed(&store.env))?;
+        store.commit(txn, deferred)?;
         failpoint(Failpoint::FlushCommitted);
         Ok(())
     }
@@ -397,9 +449,30 @@ fn key_change(key: Bytes, change: &MemtableChange) -> KeyChange {
     }
 }
 
-fn write_latest(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Result<(), Fault> {
-    for (first, entry) in memtable.changes.all() {
+fn write_latest(
+    txn: &mut RwTxn<'_>,
+    tables: Tables,
+    flush: &Flush,
+    deferred: &mut DeferredRows,
+) -> Result<(), Fault> {
+    let changes = &flush.memtable.changes;
+    let room = DeferredRows::room(txn, tables, &flush.head, changes.len())?;
+    let has_deferred = !deferred.is_empty();
+    let (mut rows, mut added) = (Vec::<(&[u8], DeferredRow)>::new(), 0);
+    for (first, entry) in changes.all() {
         let (key, change, was_there) = (&entry.key, &entry.value, first.prev.is_some());
+        if let Some(image) = &change.new
+            && was_there
+            && room > 0
+        {
+            let row = image.with_encoded(key, <[u8]>::to_vec);
+            added += key.len() + row.len();
+            rows.push((key, Some(row)));
+            continue;
+        }
+        if was_there && has_deferred {
+            rows.push((key, None));
+        }
         match &change.new {
             Some(image) => tables.put(txn, key, image)?,
             None if was_there => tables.remove(txn, Table::Latest, key)?,
@@ -414,7 +487,11 @@ fn write_latest(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Res
             Some(_) => {}
         }
     }
-    Ok(())
+    deferred.flushed = flush.index();
+    if let Some(first) = changes.entry(0) {
+        deferred.take(&rows, first.value.at, changes.len());
+    }
+    deferred.write_due(txn, tables, added, room)
 }
 
 fn write_leases(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Result<(), Fault> {

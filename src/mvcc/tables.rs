@@ -11,6 +11,7 @@
 //! dedup       client id            -> ClientRow     kept answers to recent requests
 //! meta        head, membership, format              counters, settings, members
 //!             policy, tokens                        users and roles; hashes of tokens
+//!             deferred                              from where `latest` may lag behind `ev`
 //! ```
 //!
 //! Integers in keys are big-endian, so that LMDB sorts them by value. A position is a revision (`u64`) and the number
@@ -30,6 +31,7 @@
 //! - An empty state is created with the row `format`. Opening a state checks this row before any other row is read.
 
 use super::dedup::ClientRow;
+use super::deferred::DeferredSince;
 use super::head::Head;
 use super::policy::PolicyRow;
 use super::records::{
@@ -498,6 +500,7 @@ pub(super) fn check_row(table: Table, key: &[u8], row: &[u8]) -> Result<(), Faul
             Head::KEY => legal(Head::decode(key, row)?.is_possible()),
             MembershipRow::KEY => MembershipRow::decode(key, row).map(|_| ()),
             Format::KEY => check_format(row),
+            DeferredSince::KEY => DeferredSince::decode(key, row).map(|_| ()),
             PolicyRow::KEY => legal(PolicyRow::decode(key, row)?.is_possible()),
             TokenRow::KEY => TokenRow::decode(key, row).map(|_| ()),
             _ => legal(false),

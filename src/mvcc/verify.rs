@@ -133,6 +133,7 @@ impl<V: Borrow<View>> FullScan<V> {
             if state.tables.raw(state.txn, table, key)? != Some(row) {
                 return Err(table.missing(key));
             }
+            let row = state.deferred.current(table, key, row);
             bytes += key.len() + row.len() + add(&mut self.sum, &state, table, key, row)?;
             self.rows += 1;
             last = Some(key);
@@ -250,7 +251,7 @@ impl Reader<'_> {
     ) -> Result<(), Fault> {
         for row in self.tables.range(self.txn, table, Bound::Unbounded, Bound::Unbounded)? {
             let (key, row) = row?;
-            visit(key, row)?;
+            visit(key, self.deferred.current(table, key, row))?;
         }
         Ok(())
     }
@@ -347,8 +348,11 @@ fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
         if change.is_restore() {
             return Ok(());
         }
-        for image in change.prev.iter().chain(&change.new) {
-            check_digest(state, &change.key, image)?;
+        // Compaction removes the values of a compacted change before its row.
+        if state.is_kept(at) {
+            for image in change.prev.iter().chain(&change.new) {
+                check_digest(state, &change.key, image)?;
+            }
         }
         sum(&mut all, at);
         let right = match change.before() {
@@ -405,7 +409,18 @@ fn check_values(state: &Reader<'_>) -> Result<(), Fault> {
         Ok(())
     })?;
     state.each(Table::Events, |row_key, row| {
-        need(KeyChange::decode(row_key, row)?.prev.as_ref());
+        let prev = KeyChange::decode(row_key, row)?.prev;
+        let is_compacted = tables::parse_position_key(row_key).is_some_and(|at| !state.is_kept(at));
+        if let Some(prev) = &prev
+            && is_compacted
+            && state
+                .tables
+                .raw(state.txn, Table::Values, &tables::position_key(prev.modified))?
+                .is_none()
+        {
+            return Ok(());
+        }
+        need(prev.as_ref());
         Ok(())
     })?;
     let there = state.tables.count(state.txn, Table::Values)?;

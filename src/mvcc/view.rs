@@ -14,6 +14,7 @@
 //! number of simultaneous views is limited, so callers must also limit the number of requests that hold a view.
 
 use super::auth::AuthState;
+use super::deferred::{DeferredRows, DeferredSince};
 use super::events::Events;
 use super::head::{Head, LeaseTime};
 use super::plan::{Plan, PlanStep, check_budget};
@@ -31,6 +32,7 @@ use crate::error::{Fault, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::OwnedReadTxn;
 use crate::types::{GetOp, KeyValue, LeaseId, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
+use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +40,7 @@ use std::time::Duration;
 /// A consistent read of the state: one version's unflushed changes, and an LMDB read transaction for the rest.
 pub(crate) struct View {
     version: Arc<StateVersion>,
+    deferred: Arc<DeferredRows>,
     txn: OwnedReadTxn,
     _permit: ViewPermit,
 }
@@ -60,6 +63,7 @@ impl View {
             let version = newest()?;
             let store = version.store.clone();
             let permit = store.permit()?;
+            let deferred = store.pending.deferred.load_full();
             if mutant(Mutant::ViewAfterTransaction) {
                 let txn = store.env.clone().static_read_txn()?;
                 failpoint(Failpoint::ViewBegins);
@@ -67,12 +71,12 @@ impl View {
                 if Self::is_ahead(&store, &txn, &version)? {
                     continue;
                 }
-                return Ok(Self { version, txn, _permit: permit });
+                return Ok(Self { version, deferred, txn, _permit: permit });
             }
             failpoint(Failpoint::ViewBegins);
             let txn = store.env.clone().static_read_txn()?;
             if !Self::is_ahead(&store, &txn, &version)? {
-                return Ok(Self { version, txn, _permit: permit });
+                return Ok(Self { version, deferred, txn, _permit: permit });
             }
         }
     }
@@ -205,6 +209,7 @@ impl View {
         Reader {
             memtables: self.version.memtables(),
             recent: &self.version.recent,
+            deferred: &self.deferred,
             txn: &self.txn,
             tables: self.version.store.tables,
             revision: head.revision,
@@ -355,12 +360,26 @@ impl StateVersion {
 impl Store {
     /// A view of the flushed state.
     pub(crate) fn view(&self) -> Result<View, Fault> {
-        View::open(|| {
-            let (tables, txn) = (self.tables, self.writers_txn()?);
-            let (head, membership) = (tables.meta(&txn)?, tables.find_meta(&txn)?);
-            let auth = AuthState::read(tables, &txn)?;
-            Ok(Arc::new(StateVersion::flushed(self.clone(), head, membership, auth)))
-        })
+        loop {
+            let view = View::open(|| {
+                let (tables, txn) = (self.tables, self.writers_txn()?);
+                let (head, membership) = (tables.meta(&txn)?, tables.find_meta(&txn)?);
+                let auth = AuthState::read(tables, &txn)?;
+                Ok(Arc::new(StateVersion::flushed(self.clone(), head, membership, auth)))
+            })?;
+            // A flush publishes its deferred rows a moment after its commit. This view has no
+            // memtable that would make up for older ones.
+            let has_none =
+                || self.tables.find_meta::<DeferredSince>(&view.txn).map(|row| row.is_none());
+            let is_current = view.deferred.flushed == view.applied().map(|at| at.index);
+            if is_current || (view.deferred.is_empty() && has_none()?) {
+                return Ok(view);
+            }
+            let _no_commit_runs = self.pending.committing.lock().ignore_poison();
+            if Arc::ptr_eq(&view.deferred, &self.pending.deferred.load()) {
+                return Err(Fault::damaged("the deferred rows are not those of the tables"));
+            }
+        }
     }
 }
 

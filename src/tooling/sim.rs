@@ -15,7 +15,7 @@ use crate::error::Result;
 pub use crate::fault::{Failpoint, Mutant};
 pub use crate::member::peek::{PolicyCopy, VersionPeek, WeakVersion};
 use crate::replica::Replica;
-pub use crate::tuning::{DefragmentTuning, ScanTuning, Tuning};
+pub use crate::tuning::{DeferralTuning, DefragmentTuning, ScanTuning, Tuning};
 use crate::types::TxnOp;
 use crate::util::world::network::INSTALLED;
 pub use crate::util::world::network::{Io, Port, World};

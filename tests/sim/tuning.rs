@@ -106,7 +106,12 @@ fn between(small: &Tuning, mut next: impl FnMut() -> Position) -> Tuning {
     // A single large value would keep a copy or a scan from ever beginning. So their values share one position.
     let copies = next();
     let scans = next();
+    // A run has so few keys that any larger value would be like the shipped one.
+    let is_deferring = next().0 == Position::SMALL.0;
+    let tables = if is_deferring { small } else { &SHIPPED };
     Tuning {
+        deferral: tables.deferral,
+        compaction_rows_min: tables.compaction_rows_min,
         flush_collect_time: value!(next(), flush_collect_time),
         flush_collect_bytes: value!(next(), flush_collect_bytes),
         cache_bytes: value!(next(), cache_bytes),

@@ -6,6 +6,9 @@
 //! - No new writes arrive, or the quota or the disk is nearly exhausted. The used space is measured only at a flush, so
 //!   waiting would leave the quota check with an outdated size.
 //! - The collected entries have become large. A large flush delays the syncs of the log, for which all writes wait.
+//!
+//! When the writes pause, the member also writes the rows that large flushes have deferred. That frees their memory,
+//! and shortens the next start.
 
 use super::quota::Space;
 use crate::tuning::tuning;
@@ -43,7 +46,19 @@ pub(crate) fn flush_in_time(space: Arc<Space>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let state = &space.local.state;
         let mut progress = state.progress_changes();
-        while progress.changed().await.is_ok() {
+        loop {
+            let mut pause = CHECK_EVERY;
+            while state.store().is_ok_and(|store| store.has_deferred_rows()) {
+                sleep(pause).await;
+                if progress.has_changed().unwrap_or(true) {
+                    break;
+                }
+                let Ok((_, took)) = state.write_deferred().await else { break };
+                pause = took.min(CHECK_EVERY);
+            }
+            if progress.changed().await.is_err() {
+                return;
+            }
             let first = Instant::now();
             let mut bytes_before = 0;
             loop {

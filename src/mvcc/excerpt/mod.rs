@@ -152,6 +152,7 @@ impl View {
         'tables: for table in [Table::Latest, Table::Leases, Table::Attachments] {
             for row in state.tables.range(state.txn, table, Unbounded, Unbounded)? {
                 let (key, row) = row?;
+                let row = state.deferred.current(table, key, row);
                 let mut bytes = row_bytes(key, row);
                 if sizes.needed / COUNTED_LIMITS > options.bytes_max {
                     break 'tables;
@@ -209,6 +210,7 @@ impl View {
         let is_left_out = |lease| !selection.has_sessions && (options.is_session)(lease);
         for row in state.tables.range(state.txn, Table::Latest, Unbounded, Unbounded)? {
             let (key, row) = row?;
+            let row = state.deferred.current(Table::Latest, key, row);
             let image = Image::decode(key, row)?;
             if image.lease.is_some_and(is_left_out) || selection.left_out.contains(key) {
                 continue;

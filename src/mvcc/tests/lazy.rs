@@ -35,6 +35,7 @@ impl Lazy {
             3 if self.flush.is_none() => self.flushed(),
             4 => drop(self.core.state_version().store().compact_step(1 + tape.below(4)).unwrap()),
             5 if tape.once_in(4) => self.reopen(log),
+            5 => drop(self.core.store().write_deferred().unwrap()),
             _ => {}
         }
     }

@@ -7,6 +7,7 @@ mod backups;
 mod bulk;
 mod damage;
 mod dedup;
+mod deferred;
 mod excerpts;
 mod golden;
 pub(super) mod kit;

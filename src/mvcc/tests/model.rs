@@ -6,6 +6,7 @@
 
 use super::kit::{self, Lab, TERM, follow, is_thorough, rows, single, txn};
 use super::lazy::Lazy;
+use crate::api::level::Level;
 use crate::api::{Applied, CLIENT_TICKS, Command, Cursor, HISTORY_TICKS, Proposal, check_txn};
 use crate::codec::layout::Layout;
 use crate::error::Reason;
@@ -561,7 +562,8 @@ impl Pair {
         self.lazy.settle();
         let (lab, lazy) = (self.lab.store(), self.lazy.core.state_version().store());
         for store in [lab, &lazy] {
-            assert!(store.compact_step(1 << 20).unwrap());
+            while !store.compact_step(1 << 20).unwrap() {}
+            while !store.write_deferred().unwrap() {}
             store.view().unwrap().verify().unwrap();
         }
         assert_eq!(rows(lab), rows(&lazy));
@@ -579,6 +581,10 @@ proptest! {
         let mut tape = Tape::new(&bytes);
         let (lab, lazy, log) = (Lab::new(), Lazy::new(), Vec::new());
         let mut pair = Pair { lab, lazy, model: Model::new(), log };
+        // Only the newer level defers rows, and compacts in sweeps.
+        if !tape.once_in(3) {
+            pair.batch(&[Command::RaiseLevel { level: Level::DEFERRED_WRITES }.into()]);
+        }
         while !tape.is_empty() {
             pair.step(&mut tape);
         }

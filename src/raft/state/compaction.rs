@@ -12,6 +12,9 @@
 //! Freeing the space is not urgent until the storage quota is near. But the removal must keep up with the writes: if
 //! a new compaction arrives before the rows of the previous one are removed, the pauses get shorter, down to zero.
 //!
+//! In a large table, the cost of each row falls with the number of rows that are removed together. So while the group
+//! writes fast, the member first collects about as many compacted changes as it has keys.
+//!
 //! No progress is stored. Compacted history is at the front of the tables, so a restarted member looks for it there.
 //!
 //! Invariant: as long as there are pauses, each step occupies the flush thread for only a few milliseconds, whatever
@@ -21,8 +24,9 @@ use super::State;
 use super::threads::{FlushJob, replying};
 use crate::error::Fault;
 use crate::fault::{Failpoint, failpoint};
+use crate::mvcc::Store;
+use crate::tuning::tuning;
 use futures::future::BoxFuture;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -30,9 +34,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 /// The intended duration of a step.
-const STEP: Duration = Duration::from_millis(3);
-/// The smallest and largest number of rows that a step removes.
-const ROWS: RangeInclusive<usize> = 50..=2000;
+const STEP: Duration = Duration::from_millis(10);
+/// The largest step removes this many times as many rows as the smallest.
+const ROWS_SPAN: usize = 16;
+/// A group writes fast if it creates this many revisions in a second.
+const BUSY_REVISIONS: u64 = 1000;
 /// The length of a pause, as a multiple of the duration of the step before it.
 const RESTS: u32 = 8;
 
@@ -45,7 +51,7 @@ struct StepSize {
 
 impl StepSize {
     fn new() -> Self {
-        Self { rows: 200, rests: RESTS }
+        Self { rows: tuning().compaction_rows_min, rests: RESTS }
     }
 
     /// Returns the pause after a step that took `took`, and sizes the next step so that it takes about `STEP`.
@@ -61,7 +67,8 @@ impl StepSize {
             _ => STEP.as_secs_f64() / took.as_secs_f64().max(1e-6),
         };
         let rows = (self.rows as f64 * factor.clamp(0.5, 2.0)) as usize;
-        self.rows = rows.clamp(*ROWS.start(), *ROWS.end());
+        let rows_min = tuning().compaction_rows_min;
+        self.rows = rows.clamp(rows_min, rows_min * ROWS_SPAN);
         took * self.rests
     }
 
@@ -79,6 +86,7 @@ pub(crate) fn compact_in_steps(state: Arc<State>) -> BoxFuture<'static, ()> {
             let mut requested = *requests.borrow_and_update();
             let mut step_size = StepSize::new();
             loop {
+                while is_worth_waiting(&state).await {}
                 // An error needs no report here: the operation that failed has already reported its
                 // fault.
                 let Ok((is_done, took)) = state.compact_step(step_size.rows).await else { return };
@@ -102,25 +110,52 @@ pub(crate) fn compact_in_steps(state: Arc<State>) -> BoxFuture<'static, ()> {
     })
 }
 
+/// If a later sweep would be cheaper: waits a second, and returns whether the group has written fast meanwhile.
+async fn is_worth_waiting(state: &State) -> bool {
+    let is_too_small = state.store().and_then(|store| store.is_sweep_too_small());
+    if !is_too_small.unwrap_or(false) || state.is_space_scarce.load(Ordering::Relaxed) {
+        return false;
+    }
+    let before = state.progress().revision;
+    sleep(Duration::from_secs(1)).await;
+    state.progress().revision.get() - before.get() >= BUSY_REVISIONS
+}
+
 impl State {
+    /// Writes some deferred rows to their table. Returns whether none are left, and how long that took.
+    pub(crate) async fn write_deferred(self: &Arc<Self>) -> Result<(bool, Duration), Fault> {
+        self.run_step(Store::write_deferred).await
+    }
+
     /// Removes up to `rows` rows of compacted history on the flush thread. Returns whether none are left, and how long
     /// the step took.
     pub(super) async fn compact_step(
         self: &Arc<Self>,
         rows: usize,
     ) -> Result<(bool, Duration), Fault> {
+        self.run_step(move |store| {
+            failpoint(Failpoint::CompactStep);
+            let is_done = store.compact_step(rows)?;
+            if is_done {
+                failpoint(Failpoint::CompactStepDone);
+            }
+            Ok(is_done)
+        })
+        .await
+    }
+
+    /// Runs `write` on the flush thread, and returns its result with its duration.
+    async fn run_step(
+        self: &Arc<Self>,
+        write: impl FnOnce(&Store) -> Result<bool, Fault> + Send + 'static,
+    ) -> Result<(bool, Duration), Fault> {
         let (done, result) = oneshot::channel();
         let step = move |state: &Arc<Self>| {
             // After a failed write nothing more may be written.
             let store = state.check().and_then(|()| state.store())?;
-            failpoint(Failpoint::CompactStep);
             let begun = Instant::now();
-            let stepped =
-                store.compact_step(rows).and_then(|is_done| state.measure().map(|()| is_done));
+            let stepped = write(&store).and_then(|is_done| state.measure().map(|()| is_done));
             let is_done = stepped.inspect_err(|fault| drop(state.fail(fault.clone())))?;
-            if is_done {
-                failpoint(Failpoint::CompactStepDone);
-            }
             Ok((is_done, begun.elapsed()))
         };
         self.send_to_disk(FlushJob::Run(Arc::clone(self), replying(done, step)))?;
@@ -143,11 +178,11 @@ mod tests {
             }
         };
         ten_steps(&mut step_size, Duration::from_micros(10));
-        assert_eq!(step_size.rows, 300);
+        assert_eq!(step_size.rows, 1000);
         ten_steps(&mut step_size, Duration::from_millis(1));
-        assert_eq!(step_size.rows, *ROWS.start(), "compaction goes on, however slow the disk is");
+        assert_eq!(step_size.rows, 500, "compaction goes on, however slow the disk is");
         ten_steps(&mut step_size, Duration::ZERO);
-        assert_eq!(step_size.rows, *ROWS.end());
+        assert_eq!(step_size.rows, 8000);
         (0..3).for_each(|_| step_size.hurry());
         assert_eq!(step_size.after(STEP, false), STEP);
         // Without pauses the steps grow to their maximum size, so that each sync of a slow disk frees the most space.
@@ -157,7 +192,7 @@ mod tests {
         for (step_size, is_waited_for) in [(&mut step_size, false), (&mut waited_for, true)] {
             step_size.hurry();
             (0..10).for_each(|_| assert_eq!(step_size.after(slow, is_waited_for), Duration::ZERO));
-            assert_eq!(step_size.rows, *ROWS.end(), "the largest step");
+            assert_eq!(step_size.rows, 8000, "the largest step");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Fuzzes the decoding of single rows, for each table of the state machine.
 
 use super::super::dedup::ClientRow;
+use super::super::deferred::DeferredSince;
 use super::super::head::Head;
 use super::super::records::{
     Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow, Table, TableRow,
@@ -59,6 +60,7 @@ fn round_trips(table: Table, key: &[u8], row: &[u8]) {
         Table::Leases => reencoded::<LeaseRow>(key, row),
         Table::Meta if key == Head::KEY => reencoded::<Head>(key, row),
         Table::Meta if key == MembershipRow::KEY => reencoded::<MembershipRow>(key, row),
+        Table::Meta if key == DeferredSince::KEY => reencoded::<DeferredSince>(key, row),
         Table::Meta => reencoded::<Format>(key, row),
         Table::Dedup => reencoded::<ClientRow>(key, row),
         Table::History | Table::Attachments => Vec::new(),

@@ -378,9 +378,9 @@ builds.platforms.run = .ci/platforms $(PLATFORMS)
 builds.oldest.build = $(if $(STAGE),.ci/oldest --no-run)
 builds.oldest.run = .ci/oldest
 
-## Repeat measurements of the manual: takeover floors puts maps fleet overload shards test-groups
+## Repeat measurements of the manual: takeover floors puts steady maps fleet overload shards test-groups
 measure:
-	$(call parts,takeover floors puts maps fleet overload shards test-groups)
+	$(call parts,takeover floors puts steady maps fleet overload shards test-groups)
 
 BENCH_BUILD = cargo build $(OPTIMIZED) --bin quorate-bench
 
@@ -406,6 +406,9 @@ measure.maps.run = $(RELEASE)/quorate-bench maps $(OPTIONS)
 # Puts that wait for an anchor in PostgreSQL. `quorate-bench puts --help` explains OPTIONS.
 measure.puts.build = $(BENCH_BUILD)
 measure.puts.run = $(RELEASE)/quorate-bench puts $(OPTIONS)
+
+measure.steady.build = $(BENCH_BUILD)
+measure.steady.run = $(RELEASE)/quorate-bench steady $(OPTIONS)
 
 # 10,000 clients stay for ten minutes, and through a kill of each member.
 measure.fleet.build = $(BENCH_BUILD)

@@ -45,7 +45,7 @@ pub(crate) struct Settings {
     pub(crate) quorate_etcd: Option<PathBuf>,
     /// The number of connections of remote callers to each member.
     pub(crate) connections: usize,
-    /// How long quorate keeps history, if not the default.
+    /// How long the members keep history, if not the default.
     pub(crate) history: Option<Duration>,
     /// Whether quorate runs as replicas with default options, instead of as fixed members.
     pub(crate) has_replicas: bool,
@@ -207,6 +207,7 @@ impl Group {
                     client_ports: &client_ports,
                     heartbeat_ms: self.settings.heartbeat_ms,
                     election_ms: self.settings.election_ms,
+                    history: self.settings.history,
                 };
                 let mut command = Command::from(etcd::command(binary, &start)?);
                 Ok(Member::Server(command.kill_on_drop(true).spawn()?))

@@ -36,6 +36,7 @@ mod report;
 mod role;
 mod scale;
 mod soak;
+mod steady;
 mod store;
 mod table;
 mod work;
@@ -81,6 +82,8 @@ enum Command {
     Locks(locks::Options),
     /// Put through `App` with an anchor, beside an UPDATE in PostgreSQL and the puts of etcd.
     Puts(puts::Options),
+    /// Overwrite random keys in a small and a large table for minutes, beside etcd.
+    Steady(steady::Options),
     /// Measure pages, mirrors and typed changes of maps of several sizes.
     Maps(maps::Options),
     /// Time each feature beside the raw requests that it needs, and print the worst ratio first.
@@ -184,6 +187,7 @@ fn main() -> ExitCode {
         }
         // Both sides get the runtime of `#[tokio::main]`, which a service has.
         Command::Locks(options) => run(Builder::new_multi_thread(), locks::locks(options)),
+        Command::Steady(options) => run(Builder::new_multi_thread(), steady::steady(options)),
         Command::Puts(options) => run(Builder::new_multi_thread(), puts::puts(options)),
         Command::Maps(options) => run(Builder::new_multi_thread(), maps::maps(options)),
         Command::Floors(options) => in_runtime(floors::floors(options)),

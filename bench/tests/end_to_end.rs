@@ -178,6 +178,15 @@ fn scale_reports_a_point_for_each_size() {
 }
 
 #[test]
+fn steady_overwrites_get_a_row_for_each_size_and_kind_of_caller() {
+    let dir = tempfile::tempdir().unwrap();
+    let line = ["steady", "--keys=100,1000", "--run-ms=200", "--without-etcd", "--data=data"];
+    let table = String::from_utf8(run(dir.path(), &line).stdout).unwrap();
+    let rate = |row: &str| row.split_whitespace().nth(2).unwrap().parse::<u32>().unwrap();
+    assert_eq!(table.lines().skip(1).filter(|row| rate(row) > 0).count(), 4, "{table}");
+}
+
+#[test]
 fn a_fleet_keeps_its_sessions_through_a_kill_of_each_member() {
     let dir = tempfile::tempdir().unwrap();
     let line =

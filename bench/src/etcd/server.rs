@@ -32,6 +32,8 @@ pub(crate) struct Start<'a> {
     pub(crate) client_ports: &'a [u16],
     pub(crate) heartbeat_ms: u64,
     pub(crate) election_ms: u64,
+    /// How long history is kept. etcd keeps all by default.
+    pub(crate) history: Option<std::time::Duration>,
 }
 
 /// The status of a member.
@@ -94,6 +96,10 @@ pub(crate) fn command(binary: &Path, start: &Start<'_>) -> Result<Command> {
     command.args(["--heartbeat-interval", &start.heartbeat_ms.to_string()]);
     command.args(["--election-timeout", &start.election_ms.to_string()]);
     command.args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()]);
+    if let Some(history) = start.history {
+        command.args(["--auto-compaction-mode", "periodic"]);
+        command.args(["--auto-compaction-retention", &format!("{}s", history.as_secs())]);
+    }
     command.args(["--log-level", "error"]);
     for (variable, _) in env::vars_os() {
         if variable.to_string_lossy().starts_with("ETCD_") {

@@ -19,24 +19,10 @@ use super::gateway::{Gateway, ResponseFuture};
 use crate::api::{Call, Request, Response, WatchRequest, WatchResponse};
 use crate::error::{Error, Reason};
 use crate::raft::leadership::tracker::LeadershipTerm;
-use crate::util::poison::IgnorePoison;
 use crate::wire::RpcClient;
 use futures::{FutureExt, select_biased};
 use std::future::pending;
-use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
-
-/// A caller's own connection to the leader, with its address. The leader keeps the watch streams of
-/// only one client for each connection.
-#[derive(Debug, Default)]
-pub(super) struct LeaderConnection(Mutex<Option<(Arc<str>, RpcClient)>>);
-
-impl LeaderConnection {
-    /// Ends the caller's streams at the leader.
-    pub(super) fn close(&self) {
-        self.0.lock().ignore_poison().take();
-    }
-}
 
 impl Gateway {
     fn can_be_served_elsewhere(&self) -> bool {
@@ -79,7 +65,8 @@ impl Gateway {
         Box::pin(async move {
             gateway.watch_streams.forget_all();
             let leadership = gateway.leadership_to_ask()?;
-            let leader = gateway.own_connection(&leadership).ok_or(Reason::NoLeader)?;
+            let leader = gateway.leader_connection.to(&gateway.context.leader, &leadership);
+            let leader = leader.ok_or(Reason::NoLeader)?;
             let request = Request::Watch(WatchRequest { pushes: None, ..watch });
             select_biased! {
                 answer = gateway.ask(&leader, &leadership, request, deadline).fuse() => answer,
@@ -97,14 +84,6 @@ impl Gateway {
             return Err(Error::from(Reason::Starting).worded(text.to_owned()));
         }
         Ok(self.context.leader.current())
-    }
-
-    fn own_connection(&self, leadership: &LeadershipTerm) -> Option<RpcClient> {
-        let address = leadership.address.as_ref().filter(|_| !leadership.is_me)?;
-        let mut connection = self.leader_connection.0.lock().ignore_poison();
-        connection.take_if(|(connected, _)| connected != address);
-        let connect = || (Arc::clone(address), self.context.leader.new_client(address.to_string()));
-        Some(connection.get_or_insert_with(connect).1.clone())
     }
 
     async fn ask(

@@ -12,8 +12,8 @@
 //! by the policy of the state that is read or written, so the handlers of reads, writes and watches do that.
 
 use super::auth::rules::{Rule, rule};
-use super::behind::LeaderConnection;
 use super::caller::CallerKind;
+use super::leader_connection::LeaderConnection;
 use super::measurements::{RequestRecord, RequestTimes, kind_at_leader, record_invalid};
 use crate::api::auth::AuthRequest;
 use crate::api::{self, Call, Request, Response};

@@ -13,7 +13,7 @@
 //! | [`leases`] | renews leases, and reports their status |
 //! | [`watches`] | answers the calls of watch streams, and pushes rare steps |
 //! | [`admin`] | answers the requests about members, leadership, users, backups and status |
-//! | [`behind`] | lets other members serve the reads and watches of a member that is far behind |
+//! | [`behind`], [`leader_connection`] | lets other members serve the reads and watches of a member that is far behind |
 //! | [`forwarding`] | sends a follower's requests to the leader, and waits while there is none |
 //! | [`auth`] | recognizes callers, and checks their rights |
 //! | [`measurements`] | counts each request, measures its duration, and traces it |
@@ -28,6 +28,7 @@ mod behind;
 mod caller;
 pub(crate) mod forwarding;
 pub(crate) mod gateway;
+mod leader_connection;
 mod leases;
 pub(crate) mod measurements;
 mod reads;

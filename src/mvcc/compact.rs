@@ -37,6 +37,7 @@ use super::head::Head;
 use super::read::OpError;
 use super::records::{KeyChange, StoredValue, Table, TableRow, Tombstone};
 use super::store::Store;
+use super::sweep::Sweep;
 use super::tables::{self, Tables};
 use crate::api::level::Level;
 use crate::api::{Applied, Position};
@@ -54,19 +55,6 @@ const SWEPT_VALUES_MAX: usize = 1 << 21;
 const READ_FACTOR: usize = 8;
 /// In a smaller table of values, even a small sweep finds several values on each page.
 const LARGE_TABLE_BYTES: u64 = 16 << 20;
-
-/// The progress of a compaction that takes several steps.
-#[derive(Debug, Default)]
-pub(super) enum Sweep {
-    #[default]
-    Idle,
-    /// Reads the changes from `next` up to `end`, and lists the large values that they have replaced.
-    Listing { next: Position, end: Position, values: Vec<Position> },
-    /// Deletes the `values` of the changes before `end`. They are sorted from the last to the first.
-    Values { end: Position, values: Vec<Position> },
-    /// Deletes the changes before `end`, whose values are gone.
-    Changes { end: Position },
-}
 
 impl Writer<'_> {
     /// Applies a `Compact` command: makes the history below revision `at` unreadable. Deletes no rows yet.

@@ -27,11 +27,10 @@
 //!   may thus be older than the transaction, but only by flushes that the version's memtables have.
 
 use super::head::Head;
-use super::records::{KeyChange, MetaRow, Table, TableRow};
+use super::records::{DeferredSince, KeyChange, MetaRow, Table, TableRow};
 use super::tables::{self, Tables};
 use crate::api::Position;
 use crate::api::level::Level;
-use crate::codec::layout::{Input, Layout, Malformed};
 use crate::error::Fault;
 use crate::fault::{Mutant, mutant};
 use crate::tuning::tuning;
@@ -50,28 +49,6 @@ const REBUILT_AT_ONCE: usize = 32 << 10;
 
 /// The new row of a key, or `None` if its row in `latest` is the current one.
 pub(super) type DeferredRow = Option<Vec<u8>>;
-
-/// The row in `meta` that exists while rows are deferred.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct DeferredSince(Position);
-
-impl Layout for DeferredSince {
-    fn write(&self, out: &mut Vec<u8>) {
-        self.0.write(out);
-    }
-
-    fn read(input: &mut Input) -> Result<Self, Malformed> {
-        Position::read(input).map(Self)
-    }
-}
-
-impl TableRow for DeferredSince {
-    const TABLE: Table = Table::Meta;
-}
-
-impl MetaRow for DeferredSince {
-    const KEY: &'static [u8] = b"deferred";
-}
 
 /// The deferred rows after one commit. A clone shares the buckets.
 #[derive(Clone, Default)]

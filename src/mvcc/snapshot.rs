@@ -36,9 +36,10 @@
 //! - Once the parser has returned an error (a *refusal*), all later calls fail too.
 
 use super::dedup::ClientRow;
-use super::deferred::DeferredSince;
 use super::head::Head;
-use super::records::{Image, KeyChange, LargeValue, MetaRow, Table, TableRow, Tombstone, content};
+use super::records::{
+    DeferredSince, Image, KeyChange, LargeValue, MetaRow, Table, TableRow, Tombstone, content,
+};
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables, check_row};
 use super::verify::{VERIFIED_BYTES, check_count, check_links};

@@ -20,12 +20,14 @@
 //! - Only one thread writes to the tables.
 
 use super::auth::AuthState;
-use super::compact::Sweep;
 use super::dedup::{ChangedClients, ClientRow};
-use super::deferred::{DeferredRow, DeferredRows, DeferredSince};
+use super::deferred::{DeferredRow, DeferredRows};
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, MemtableLengths, Memtables, RecentFlushes};
-use super::records::{Format, KeyChange, LargeValue, MembershipRow, Table, TableRow, Tombstone};
+use super::records::{
+    DeferredSince, Format, KeyChange, LargeValue, MembershipRow, Table, TableRow, Tombstone,
+};
+use super::sweep::Sweep;
 use super::tables::{self, Tables};
 use crate::api::Position;
 use crate::error::{Fault, Reason};

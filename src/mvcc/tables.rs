@@ -31,12 +31,11 @@
 //! - An empty state is created with the row `format`. Opening a state checks this row before any other row is read.
 
 use super::dedup::ClientRow;
-use super::deferred::DeferredSince;
 use super::head::Head;
 use super::policy::PolicyRow;
 use super::records::{
-    COUNT_MAX, Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow, Table,
-    TableRow, Tombstone, content,
+    COUNT_MAX, DeferredSince, Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow,
+    MetaRow, Table, TableRow, Tombstone, content,
 };
 use super::tokens::TokenRow;
 use crate::api::Position;

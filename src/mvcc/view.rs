@@ -14,7 +14,7 @@
 //! number of simultaneous views is limited, so callers must also limit the number of requests that hold a view.
 
 use super::auth::AuthState;
-use super::deferred::{DeferredRows, DeferredSince};
+use super::deferred::DeferredRows;
 use super::events::Events;
 use super::head::{Head, LeaseTime};
 use super::plan::{Plan, PlanStep, check_budget};
@@ -22,7 +22,7 @@ use super::policy::PolicyState;
 #[cfg(any(test, feature = "fuzz"))]
 use super::read::Lease;
 use super::read::{OpError, Reader, ScanLimit, StoredLease, key_value, split_rejection};
-use super::records::{LogPosition, StoredValue};
+use super::records::{DeferredSince, LogPosition, StoredValue};
 use super::rights::Rights;
 use super::store::{StateVersion, Store, ViewPermit};
 use super::tokens::TokenRow;

@@ -525,6 +525,28 @@ impl MetaRow for MembershipRow {
     const KEY: &'static [u8] = b"membership";
 }
 
+/// Exists while rows of `latest` are [deferred](super::deferred). All changes before the position are in that table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct DeferredSince(pub(super) Position);
+
+impl Layout for DeferredSince {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.write(out);
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        Position::read(input).map(Self)
+    }
+}
+
+impl TableRow for DeferredSince {
+    const TABLE: Table = Table::Meta;
+}
+
+impl MetaRow for DeferredSince {
+    const KEY: &'static [u8] = b"deferred";
+}
+
 /// The format of the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Format {

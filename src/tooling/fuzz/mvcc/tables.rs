@@ -1,11 +1,10 @@
 //! Fuzzes the decoding of single rows, for each table of the state machine.
 
 use super::super::dedup::ClientRow;
-use super::super::deferred::DeferredSince;
 use super::super::head::Head;
 use super::super::records::{
-    Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow, Table, TableRow,
-    Tombstone, content, encode_content,
+    DeferredSince, Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow, Table,
+    TableRow, Tombstone, content, encode_content,
 };
 use super::super::tables::{self, check_row};
 

@@ -38,7 +38,7 @@
 use super::dedup::ClientRow;
 use super::head::Head;
 use super::records::{
-    DeferredSince, Image, KeyChange, LargeValue, MetaRow, Table, TableRow, Tombstone, content,
+    DeferredSince, Image, KeyChange, LargeValue, MetaRow, StoredValue, Table, TableRow, Tombstone,
 };
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables, check_row};
@@ -73,8 +73,18 @@ pub(crate) struct SnapshotReader {
     /// The part of the stream to encode next, after the bytes that are buffered in `ready`.
     next: Next,
     ready: EncodedRows,
-    /// Set for a stream without history: its head, which lacks the rows that were left out so far.
-    reduced_head: Option<Head>,
+    /// Set for a stream without history.
+    reduced: Option<ReducedState>,
+}
+
+/// What a stream without history has learned from its rows so far.
+#[derive(Debug)]
+struct ReducedState {
+    /// The head of the stream, which lacks the rows that were left out.
+    head: Head,
+    /// The keys in `val` of the current values. A scan of that table could pass gigabytes of history
+    /// without producing a byte, and the call for the next chunk would time out.
+    values: Vec<[u8; tables::POSITION_BYTES]>,
 }
 
 /// The encoded bytes that the caller has not taken yet, and the totals of the whole stream.
@@ -107,6 +117,8 @@ enum Next {
     /// The remaining rows of a table. The fields are its index in `Table::ALL`, the last key that was read, and the
     /// number of its rows that were read.
     Rows(usize, Bound<Vec<u8>>, u64),
+    /// The remaining current values, in place of the table with this index. The last one comes first.
+    Values(usize, Vec<[u8; tables::POSITION_BYTES]>),
     Trailer,
     Nothing,
 }
@@ -118,7 +130,7 @@ impl SnapshotReader {
         let mut bytes = BytesMut::from(&MAGIC[..]);
         bytes.extend_from_slice(&[VERSION]);
         let ready = EncodedRows { rows: 0, sum: crc32c::crc32c(&bytes), bytes };
-        Self { view, next: Next::Rows(0, Bound::Unbounded, 0), ready, reduced_head: None }
+        Self { view, next: Next::Rows(0, Bound::Unbounded, 0), ready, reduced: None }
     }
 
     /// Like [`new`](Self::new), for a stream in which no deleted or replaced value appears. It has
@@ -126,7 +138,7 @@ impl SnapshotReader {
     /// kept for clients, because they can contain such values.
     pub(super) fn without_history(view: View) -> Self {
         let head = Head { compact_revision: view.revision(), clients: 0, ..*view.head() };
-        Self { reduced_head: Some(head), ..Self::new(view) }
+        Self { reduced: Some(ReducedState { head, values: Vec::new() }), ..Self::new(view) }
     }
 
     /// The store (the state on disk) from which the snapshot is read.
@@ -142,12 +154,28 @@ impl SnapshotReader {
                 Next::Rows(table, after, seen) => {
                     self.next = self.read_rows(table, &after, seen, bytes_max)?;
                 }
+                Next::Values(table, values) => self.next = self.read_value(table, values)?,
                 Next::Trailer => self.ready.add_trailer(),
                 Next::Nothing => break,
             }
         }
         let length = self.ready.bytes.len().min(bytes_max);
         Ok((length > 0).then(|| self.ready.bytes.split_to(length).freeze()))
+    }
+
+    /// Encodes the last of `values`. Returns where the stream continues.
+    fn read_value(
+        &mut self,
+        index: usize,
+        mut values: Vec<[u8; tables::POSITION_BYTES]>,
+    ) -> Result<Next, Fault> {
+        let Some(key) = values.pop() else { return Ok(Next::Rows(index + 1, Bound::Unbounded, 0)) };
+        let state = self.view.reader();
+        let row = state.tables.raw(state.txn, Table::Values, &key)?;
+        let row = row.ok_or_else(|| Table::Values.missing(&key))?;
+        check_row(Table::Values, &key, row)?;
+        self.ready.add(Table::Values, &key, row);
+        Ok(Next::Values(index, values))
     }
 
     /// Encodes rows until `ready` has `bytes_max` bytes or the table ends. Returns where the stream continues.
@@ -159,8 +187,12 @@ impl SnapshotReader {
         bytes_max: usize,
     ) -> Result<Next, Fault> {
         let Some(table) = Table::ALL.get(index).copied() else { return Ok(Next::Trailer) };
-        let Self { view, ready, reduced_head, .. } = self;
-        if let Some(head) = reduced_head
+        let Self { view, ready, reduced, .. } = self;
+        if let (Some(ReducedState { values, .. }), Table::Values) = (&mut *reduced, table) {
+            values.sort_unstable_by(|one, other| other.cmp(one));
+            return Ok(Next::Values(index, std::mem::take(values)));
+        }
+        if let Some(ReducedState { head, .. }) = reduced
             && matches!(table, Table::Tombstones | Table::Events | Table::History)
         {
             if table == Table::Events {
@@ -175,16 +207,22 @@ impl SnapshotReader {
             let (key, row) = row?;
             let row = state.deferred.current(table, key, row);
             seen += 1;
-            let is_needed = match (&mut *reduced_head, table) {
+            let is_needed = match (&mut *reduced, table) {
                 (_, Table::Meta) if key == DeferredSince::KEY => false,
                 (None, _) => is_needed(view, table, key, row)?,
-                (Some(_), Table::Values) => is_current_value(view, key, row)?,
-                (Some(head), Table::Dedup) => {
+                (Some(ReducedState { values, .. }), Table::Latest) => {
+                    let image = Image::decode(key, row)?;
+                    if matches!(image.value, StoredValue::Large { .. }) {
+                        values.push(tables::position_key(image.modified));
+                    }
+                    true
+                }
+                (Some(ReducedState { head, .. }), Table::Dedup) => {
                     let id = tables::parse_client_key(key).ok_or_else(|| table.corrupt(key))?;
                     head.subtract(ClientRow::decode(key, row)?.hash(id));
                     false
                 }
-                (Some(head), Table::Meta) if key == Head::KEY => {
+                (Some(ReducedState { head, .. }), Table::Meta) if key == Head::KEY => {
                     head.with_encoded(key, |row| ready.add(table, key, row));
                     false
                 }
@@ -205,14 +243,6 @@ impl SnapshotReader {
         check_count(&state, table, seen)?;
         Ok(Next::Rows(index + 1, Bound::Unbounded, 0))
     }
-}
-
-/// Whether a row of `val` is the value that its key has now.
-fn is_current_value(view: &View, key: &[u8], row: &[u8]) -> Result<bool, Fault> {
-    let value = LargeValue::peek(content(Table::Values, key, row)?);
-    let (user_key, _) = value.ok_or_else(|| Table::Values.corrupt(key))?;
-    let is_its_put = |image: Image| tables::position_key(image.modified) == key;
-    Ok(view.reader().image(user_key)?.is_some_and(is_its_put))
 }
 
 /// Whether a row belongs in the snapshot. Returns false for a compacted row that this member has not deleted yet.

@@ -53,7 +53,8 @@ proptest! {
         size in 2..12usize,
         updates: [(bool, [(usize, bool, bool); 12]); 3],
     ) {
-        let mut fleet = Fleet::new(count, &vec![1; size]);
+        // With fewer shards than processes, a shard can move more often.
+        let mut fleet = Fleet::new(count.max(size as u32), &vec![1; size]);
         for (starts_first, steps) in updates {
             let mut old: Vec<_> = fleet.live.keys().copied().collect();
             fleet.moves.fill(0);

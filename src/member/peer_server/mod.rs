@@ -438,7 +438,7 @@ impl PeerServer {
         )?;
         failpoint(Failpoint::SnapshotValid);
         self.context.state.metrics.count(Count::SnapshotsReceived, 1);
-        let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(loaded) };
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(Box::new(loaded)) };
         let answer = calls::install_full_snapshot(&self.context.raft, vote, snapshot).await;
         answer.map(|answer| answer.vote.to_bytes()).map_err(|_| self.context.stopped())
     }

@@ -46,6 +46,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 pub(crate) type SnapshotOf = openraft::alias::SnapshotOf<Types, SnapshotData>;
 pub(crate) type SnapshotMetaOf = openraft::alias::SnapshotMetaOf<Types>;
+type MetricsReceiver = WatchReceiverOf<Types, RaftMetrics<Types>>;
 
 /// The content of a snapshot.
 #[derive(Debug)]
@@ -54,7 +55,7 @@ pub(crate) enum SnapshotData {
     /// not outlive the transfer.
     View(Box<View>),
     /// The state of another member, received and validated.
-    Loaded(Loaded),
+    Loaded(Box<Loaded>),
 }
 
 /// The applied position and the membership of a view, as openraft's types.
@@ -89,7 +90,7 @@ pub(crate) struct StateMachine {
 /// Tells the state machine whether a purge would remove entries that a follower lacks. It never
 /// does until [`follow`](Self::follow) is called, which is possible only once openraft runs.
 #[derive(Clone, Default)]
-pub(crate) struct FollowerNeeds(Arc<OnceLock<(WatchReceiverOf<Types, RaftMetrics<Types>>, u64)>>);
+pub(crate) struct FollowerNeeds(Arc<OnceLock<(MetricsReceiver, u64)>>);
 
 impl std::fmt::Debug for FollowerNeeds {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -187,7 +188,7 @@ impl StateMachine {
     ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
             let loaded = match data {
-                SnapshotData::Loaded(loaded) => loaded,
+                SnapshotData::Loaded(loaded) => *loaded,
                 SnapshotData::View(view) => copy(&self.state, *view)?,
             };
             let mut content = meta(&loaded.view()?)?;

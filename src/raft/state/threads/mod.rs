@@ -271,7 +271,7 @@ pub(super) struct Applier {
 enum TableSwitch {
     No,
     /// The copy replaces the tables after the current flush.
-    Soon(DefragmentedTables, SwitchReply),
+    Soon(Box<DefragmentedTables>, SwitchReply),
     /// The flush thread is replacing the tables.
     Now,
 }
@@ -308,7 +308,7 @@ impl Applier {
                     unless_it_panics(&state, || self.swap(&state, *loaded, done));
                 }
                 ApplyJob::SwitchTables(state, copy, answer) => {
-                    self.switch = TableSwitch::Soon(copy, answer);
+                    self.switch = TableSwitch::Soon(Box::new(copy), answer);
                     self.begin_switch(&state);
                 }
                 ApplyJob::Flushed(..) | ApplyJob::TablesSwitched(..) => self.heard(work),
@@ -509,7 +509,7 @@ impl Applier {
             return;
         }
         let (copy, answer) = match std::mem::replace(&mut self.switch, TableSwitch::No) {
-            TableSwitch::Soon(copy, answer) => (copy, answer),
+            TableSwitch::Soon(copy, answer) => (*copy, answer),
             other => return self.switch = other,
         };
         if !self.core.store().is(&copy.source) {

@@ -78,13 +78,20 @@ async fn on_a_slow_link_small_writes_go_on_while_a_large_state_is_saved_and_it_c
     let node = Node::builder(server.dir().join("replica")).listen(&*free_address());
     let replica = node.group_name("billing").autopilot(anchor).await.unwrap();
     let client = replica.client();
-    for number in 0..8 {
-        let put = client.put(format!("large/{number}"), vec![7; 950_000]);
+    let changes = "SELECT sum(length(content)) FROM quorate_anchor WHERE slot ^@ 'change'";
+    let bytes_of_changes = || server.value(changes).parse::<usize>().unwrap_or(0);
+    // A rewrite begins at eight such changes. The leader's first whole save may take in a put,
+    // which then leaves no change.
+    for number in 0.. {
+        if bytes_of_changes() >= 8 * 950_000 {
+            break;
+        }
+        assert!(number < 16, "the puts are not saved as changes");
+        let put = client.put(format!("large/{}", number % 8), vec![7; 950_000]);
         put.timeout(Duration::from_secs(60)).await.unwrap();
     }
-    let changes = "SELECT sum(length(content)) < 1e6 FROM quorate_anchor WHERE slot ^@ 'change'";
     let mut small = 0;
-    while server.value(changes) == "f" {
+    while bytes_of_changes() >= 1_000_000 {
         small += 1;
         client.put(format!("small/{small}"), "").timeout(Duration::from_secs(5)).await.unwrap();
         assert!(small < 1000, "the saved state is not rewritten");

@@ -21,23 +21,23 @@ use std::path::Path;
 pub(super) const FORMAT_AT: usize = 4;
 pub(super) const MARK: [u8; 4] = [0xff; 4];
 
-/// The addresses at which this process has mapped the table in `dir`, which is a canonical path.
-/// `None` if the system does not tell, or if there is any doubt.
-pub(super) fn find_map(dir: &Path) -> Result<Option<Range<usize>>, Fault> {
-    match fs::read("/proc/self/maps").map_err(cannot("open", dir)) {
-        Ok(maps) => Ok(only_map_of(&dir.join(TABLE), &maps)),
+/// The addresses at which this process has mapped `file`, which is a canonical path, with an
+/// `access` such as `rw-s`. `None` if the system does not tell, or if there is any doubt.
+pub(super) fn find_map(file: &Path, access: &str) -> Result<Option<Range<usize>>, Fault> {
+    match fs::read("/proc/self/maps").map_err(cannot("open", file)) {
+        Ok(maps) => Ok(only_map_of(file, access, &maps)),
         Err(fault) if lacks_descriptors(&fault) => Err(fault),
         Err(_) => Ok(None),
     }
 }
 
-fn only_map_of(file: &Path, maps: &[u8]) -> Option<Range<usize>> {
+fn only_map_of(file: &Path, access: &str, maps: &[u8]) -> Option<Range<usize>> {
     let lines = maps.split(|byte| *byte == b'\n');
     let heads = lines.filter_map(|line| line.strip_suffix(file.as_os_str().as_bytes()));
     let mut heads = heads.filter(|head| !head.contains(&b'/'));
     // The kernel can repeat a line if other threads change their maps meanwhile.
     let head = heads.next().filter(|first| heads.all(|other| other == *first))?;
-    let (range, _) = str::from_utf8(head).ok()?.split_once(" rw-s 00000000 ")?;
+    let (range, _) = str::from_utf8(head).ok()?.split_once(&format!(" {access} 00000000 "))?;
     let (start, end) = range.split_once('-')?;
     Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
 }
@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn a_map_is_found_only_if_it_is_the_single_writable_map_of_the_file() {
-        let find = |lines: &[&str]| only_map_of("/a b/t".as_ref(), lines.join("\n").as_bytes());
+        let find =
+            |lines: &[&str]| only_map_of("/a b/t".as_ref(), "rw-s", lines.join("\n").as_bytes());
         let own = "1000-3000 rw-s 00000000 fe:00 7    /a b/t";
         let longer_path = "4000-5000 rw-s 00000000 fe:00 8    /c /a b/t";
         assert_eq!(find(&[own, own, longer_path]), Some(0x1000..0x3000));

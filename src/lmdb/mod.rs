@@ -32,6 +32,7 @@ mod files;
 mod known_file;
 mod lock;
 mod modes;
+mod read_ahead;
 mod readers;
 mod scan_marker;
 mod worker;
@@ -44,6 +45,7 @@ pub(crate) use files::{
 pub(crate) use known_file::KnownFile;
 pub(crate) use lock::DirectoryLock;
 pub(crate) use modes::{create_file, is_mount_point, private_directory, private_file};
+pub(crate) use read_ahead::{ReadAhead, SCAN_ROWS_MIN};
 pub(crate) use scan_marker::{ScanCount, ScanMarker, mark_full_scan};
 pub(crate) use worker::{Inbox, Worker};
 
@@ -121,14 +123,18 @@ pub(crate) struct DataFile {
     known: KnownFile,
     /// The number of running full scans, which read every page of the file.
     pub(crate) scans: ScanCount,
+    pub(crate) read_ahead: ReadAhead,
 }
 
 impl DataFile {
     pub(crate) fn of(env: &Env) -> Result<Self, Fault> {
         let path = env.path().join(DATA);
-        let file = env.try_clone_inner_file();
-        let file = file.map_err(|error| errors::lmdb_fault("open", &path, error))?;
-        Ok(Self { file, known: KnownFile::at(&path), scans: ScanCount::default() })
+        let file = duplicate_file(env)?;
+        // A simulation opens thousands of environments, and each is in memory.
+        let is_simulated = crate::util::world::is_simulated();
+        let map = if is_simulated { None } else { detached::find_map(&path, "r--s")? };
+        let read_ahead = ReadAhead::new(map, advise);
+        Ok(Self { file, known: KnownFile::at(&path), scans: ScanCount::default(), read_ahead })
     }
 
     /// The size of the file.
@@ -139,6 +145,19 @@ impl DataFile {
     pub(crate) fn known_file(&self) -> &KnownFile {
         &self.known
     }
+}
+
+fn duplicate_file(env: &Env) -> Result<fs::File, Fault> {
+    let fault = |error| errors::lmdb_fault("open", &env.path().join(DATA), error);
+    env.try_clone_inner_file().map_err(fault)
+}
+
+/// Tells the kernel how the pages at these addresses will be read. A refusal costs only time.
+#[expect(unsafe_code, reason = "heed has no call for this")]
+fn advise(addresses: std::ops::Range<usize>, advice: rustix::mm::Advice) {
+    let start = std::ptr::without_provenance_mut(addresses.start);
+    // SAFETY: `ReadAhead` gives only advice on read-ahead, which changes no content of any map.
+    _ = unsafe { rustix::mm::madvise(start, addresses.len(), advice) };
 }
 
 /// Opens the environment in `dir`, and creates it if there is none.
@@ -180,7 +199,9 @@ fn detach_reader_table(env: Env) -> Result<Env, Fault> {
     if env.info().number_of_readers > 0 {
         return Ok(env);
     }
-    let Some(map) = detached::find_map(env.path())? else { return Ok(env) };
+    let Some(map) = detached::find_map(&env.path().join(readers::TABLE), "rw-s")? else {
+        return Ok(env);
+    };
     let start = std::ptr::with_exposed_provenance_mut::<u8>(map.start);
     let mut table = vec![0; map.len()];
     let access = ProtFlags::READ | ProtFlags::WRITE;
@@ -334,7 +355,7 @@ fn close_on_exec(env: &Env) -> Result<(), Fault> {
         return Ok(());
     }
     let identity = |found: fs::Metadata| (found.dev(), found.ino());
-    let data = DataFile::of(env)?.file.metadata().ok().map(identity);
+    let data = duplicate_file(env)?.metadata().ok().map(identity);
     let is_data = |path| data.is_some() && fs::metadata(path).ok().map(identity) == data;
     let open = fs::read_dir("/dev/fd").map_err(cannot("open", env.path()))?.flatten();
     for entry in open.filter(|entry| is_data(entry.path())) {

@@ -46,7 +46,7 @@ use crate::api::level::Level;
 use crate::api::{Applied, Command, CommandKind, EncodedProposal, Position, check_txn};
 use crate::error::{Fault, PolicyRefusal, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
-use crate::lmdb::ReadTxn;
+use crate::lmdb::{ReadAhead, ReadTxn};
 use crate::types::{DeleteOp, KeyRange, LeaseId, OpResult, PutOp, Revision, TxnOp, TxnOutcome};
 use crate::util::erased::Gather;
 use bytes::Bytes;
@@ -155,6 +155,7 @@ impl Core {
         let mut writer = Writer {
             txn: &txn,
             tables: self.store.tables,
+            read_ahead: self.store.read_ahead(),
             active: &self.active,
             frozen: self.frozen.as_ref(),
             recent: &self.recent,
@@ -285,6 +286,7 @@ impl Core {
 pub(super) struct Writer<'core> {
     txn: &'core ReadTxn<'core>,
     tables: Tables,
+    read_ahead: &'core ReadAhead,
     pub(super) active: &'core Memtable,
     frozen: Option<&'core Arc<Memtable>>,
     recent: &'core RecentFlushes,
@@ -620,6 +622,7 @@ impl<'core> Writer<'core> {
             deferred: self.deferred,
             txn: self.txn,
             tables: self.tables,
+            read_ahead: self.read_ahead,
             revision: self.revision(),
             compact_revision: self.head.compact_revision,
         }

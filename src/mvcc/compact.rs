@@ -138,7 +138,9 @@ fn changes_in(
     let [start, end] = [range.start, range.end].map(tables::position_key);
     let (txn, tables) = (store.writers_txn()?, store.tables);
     let rows = tables.range(&txn, Table::Events, Bound::Included(&start), Bound::Excluded(&end))?;
+    let mut count_row = store.read_ahead().row_counter();
     let changes = rows.take(rows_max).map(|row| {
+        count_row();
         let (key, row) = row?;
         let at = tables::parse_position_key(key).ok_or_else(|| Table::Events.corrupt(key))?;
         Ok((at, KeyChange::decode(key, row)?))

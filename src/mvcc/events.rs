@@ -116,7 +116,9 @@ impl<'txn> Reader<'txn> {
             true => Some(self.tables.range(self.txn, Table::Events, bounds.0, bounds.1)?),
             false => None,
         };
+        let mut count_row = self.read_ahead.row_counter();
         for row in rows.into_iter().flatten() {
+            count_row();
             let (row_key, row) = row?;
             let at = tables::parse_position_key(row_key).filter(|at| collector.follows(last, *at));
             let at = at.ok_or_else(|| Table::Events.corrupt(row_key))?;

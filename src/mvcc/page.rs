@@ -16,6 +16,7 @@ use super::read::{Reader, ScanLimit, key_value};
 use super::records::Image;
 use super::versioned_map::ScanOrder;
 use crate::error::Fault;
+use crate::lmdb::SCAN_ROWS_MIN;
 use crate::types::{KeyValue, Page, RangeOp, Revision, Shows, SortBy, limits};
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -23,11 +24,15 @@ use std::ops::ControlFlow;
 
 /// The fixed number of bytes charged for each entry against a page's byte limit, in addition to its key and value.
 const ENTRY_BYTES: usize = 64;
+/// The values of a page of this size are loaded with read-ahead, however few they are.
+const SCAN_BYTES_MIN: usize = 512 << 10;
 
 impl Reader<'_> {
     /// One page of a range.
     pub(super) fn page(&self, op: &RangeOp) -> Result<Page, Fault> {
         let (listing, count) = self.list(op, &ScanLimit::for_read())?;
+        let is_scan = listing.kept.len() >= SCAN_ROWS_MIN || listing.kept_bytes >= SCAN_BYTES_MIN;
+        let _scan = is_scan.then(|| self.read_ahead.for_scan());
         let (entries, more) = listing.finish()?;
         Ok(Page::new(entries, more, count, self.revision))
     }

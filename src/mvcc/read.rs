@@ -40,6 +40,7 @@ use super::tables::{self, Tables};
 use super::versioned_map::ScanOrder;
 use crate::api::Position;
 use crate::error::{Fault, Reason};
+use crate::lmdb::ReadAhead;
 use crate::tuning::tuning;
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 use bytes::Bytes;
@@ -56,6 +57,7 @@ pub(super) struct Reader<'a> {
     pub(super) deferred: &'a DeferredRows,
     pub(super) txn: &'a RoTxn<'a>,
     pub(super) tables: Tables,
+    pub(super) read_ahead: &'a ReadAhead,
     /// The newest visible revision. For the thread that applies entries, this revision can be unfinished.
     pub(super) revision: Revision,
     pub(super) compact_revision: Revision,
@@ -155,7 +157,7 @@ impl<'a> Reader<'a> {
         if let Some(value) = self.large_in_memory(key, image.modified) {
             return Ok(value);
         }
-        let value = self.tables.large_value(self.txn, key, image.modified)?;
+        let value = self.tables.large_value(self.txn, self.read_ahead, key, image.modified)?;
         if value.len() == length { Ok(value) } else { Err(Table::Values.corrupt(key)) }
     }
 
@@ -222,15 +224,17 @@ impl<'a> Reader<'a> {
         scan_limit: &ScanLimit,
         visit: &mut Visit<'_>,
     ) -> Result<(), Fault> {
-        match self.past(at) {
-            None => {
-                self.scan_latest(range, order, &mut |key, found| match scan_limit.count_key() {
-                    ControlFlow::Continue(()) => visit(key, found),
-                    enough @ ControlFlow::Break(()) => Ok(enough),
-                })
-            }
-            Some(at) => self.scan_past(range, order, at, scan_limit, visit),
+        if let Some(at) = self.past(at) {
+            return self.scan_past(range, order, at, scan_limit, visit);
         }
+        let mut count_row = self.read_ahead.row_counter();
+        self.scan_latest(range, order, &mut |key, found| {
+            count_row();
+            match scan_limit.count_key() {
+                ControlFlow::Continue(()) => visit(key, found),
+                enough @ ControlFlow::Break(()) => Ok(enough),
+            }
+        })
     }
 
     /// Scans the newest revision: the rows of `latest`, overridden by the changes in the memtables.
@@ -311,7 +315,9 @@ impl<'a> Reader<'a> {
         let mut tombstones = self.cursor(Table::Tombstones, range, order)?;
         let changes = self.memtables.changes(tables::bounds(range), order);
         let mut here = changes.map(|(key, _)| key).peekable();
+        let mut count_row = self.read_ahead.row_counter();
         loop {
+            count_row();
             let heads = [now.key(), tombstones.key(), here.peek().map(|key| &***key)];
             let first = heads.into_iter().flatten().min_by(|one, two| order.compare(one, two));
             let Some(key) = first.map(Bytes::copy_from_slice) else {

@@ -25,7 +25,7 @@ use super::dedup::ClientRow;
 use super::head::{Head, LeaseTime};
 use super::policy::PolicyRow;
 use super::records::{
-    COUNT_MAX, Format, Image, KeyChange, LargeValue, MembershipRow, MetaRow, Table, TableRow,
+    COUNT_MAX, Format, Image, KeyChange, MembershipRow, MetaRow, StoredValue, Table, TableRow,
 };
 use super::renumber::renumber_keys;
 use super::snapshot::{LoadError, SnapshotRow, check_sums};
@@ -39,6 +39,8 @@ use crate::error::{Fault, Reason};
 use crate::lmdb;
 use crate::types::{BackupInfo, Revision};
 use heed::RwTxn;
+use std::cmp::Reverse;
+use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::path::Path;
 
 /// Loads a backup into a new environment. After an error the directory must be deleted.
@@ -53,6 +55,9 @@ pub(crate) struct Restorer {
     policy: Option<PolicyRow>,
     disables_auth: bool,
     deadlines: LeaseDeadlines,
+    /// The keys in `val` of the current values that have not come yet. A backup of a version before
+    /// 0.3 also has the replaced values.
+    values: BinaryHeap<Reverse<[u8; tables::POSITION_BYTES]>>,
 }
 
 impl std::fmt::Debug for Restorer {
@@ -87,6 +92,7 @@ impl Restorer {
             policy: None,
             disables_auth: false,
             deadlines: LeaseDeadlines::Restart,
+            values: BinaryHeap::new(),
         })
     }
 
@@ -102,7 +108,7 @@ impl Restorer {
 
     /// Parses the next bytes of the backup, and writes the rows that the new state keeps in one transaction.
     pub(crate) fn push(&mut self, chunk: &[u8]) -> Result<(), Fault> {
-        let Self { env, tables, verifier, forgotten, policy, .. } = self;
+        let Self { env, tables, verifier, forgotten, policy, values, .. } = self;
         let mut txn = env.write_txn()?;
         verifier.push(chunk, |row| {
             if row.table == Table::Dedup
@@ -117,7 +123,7 @@ impl Restorer {
             } else if row.table == Table::Meta && row.key == PolicyRow::KEY {
                 *policy = Some(PolicyRow::decode(&row.key, &row.row)?);
             }
-            keep(&mut txn, *tables, row)
+            keep(&mut txn, *tables, values, row)
         })?;
         txn.commit().map_err(lmdb::failed(env))?;
         Ok(())
@@ -130,7 +136,9 @@ impl Restorer {
 
     /// Completes the restore. Returns the new store and the backup's description, or an error if the backup is invalid.
     pub(crate) fn finish(self) -> Result<(Store, BackupInfo), Fault> {
-        let Self { env, tables, verifier, gap, forgotten, policy, disables_auth, deadlines } = self;
+        let Self {
+            env, tables, verifier, gap, forgotten, policy, disables_auth, deadlines, ..
+        } = self;
         let VerifiedBackup { info, head, confirmed, membership } = verifier.finish()?;
         let members = membership.as_ref().map_or(0, MembershipRow::hash);
         let revision = raised(head.revision.get(), gap)?;
@@ -185,14 +193,25 @@ impl Restorer {
 }
 
 /// Writes a row of the backup if it holds a current key, value or lease. Skips all other rows.
-fn keep(txn: &mut RwTxn<'_>, tables: Tables, row: &SnapshotRow) -> Result<(), Fault> {
+fn keep(
+    txn: &mut RwTxn<'_>,
+    tables: Tables,
+    values: &mut BinaryHeap<Reverse<[u8; tables::POSITION_BYTES]>>,
+    row: &SnapshotRow,
+) -> Result<(), Fault> {
     let SnapshotRow { table, key, row } = row;
     let is_kept = match table {
-        Table::Latest | Table::Leases | Table::Attachments => true,
+        Table::Leases | Table::Attachments => true,
+        Table::Latest => {
+            let image = Image::decode(key, row)?;
+            if matches!(image.value, StoredValue::Large { .. }) {
+                values.push(Reverse(tables::position_key(image.modified)));
+            }
+            true
+        }
+        // The values come in ascending order. If one is missing, `finish` refuses the backup.
         Table::Values => {
-            let value = LargeValue::decode(key, row)?;
-            let image = tables.find::<Image>(txn, &value.key)?;
-            image.map(|image| image.modified) == tables::parse_position_key(key)
+            values.peek_mut().filter(|next| next.0 == key[..]).map(PeekMut::pop).is_some()
         }
         Table::Tombstones | Table::Events | Table::History | Table::Dedup | Table::Meta => false,
     };

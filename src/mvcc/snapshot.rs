@@ -42,7 +42,7 @@ use super::records::{
 };
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables, check_row};
-use super::verify::{VERIFIED_BYTES, check_count, check_links};
+use super::verify::{VERIFIED_BYTES, check_count, check_links, check_value_sums};
 use super::view::View;
 use crate::api::Position;
 use crate::codec::layout::Layout;
@@ -149,6 +149,8 @@ impl SnapshotReader {
     /// The next piece of the stream. It has `bytes_max` bytes unless it is the last one. `None` at the end.
     pub(crate) fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
         assert!(bytes_max > 0, "a piece has at least one byte");
+        let store = self.store();
+        let _scan = store.read_ahead().for_scan();
         while self.ready.bytes.len() < bytes_max {
             match std::mem::replace(&mut self.next, Next::Nothing) {
                 Next::Rows(table, after, seen) => {
@@ -432,6 +434,7 @@ pub(super) fn check_sums(view: &View, is_small: bool) -> Result<(), LoadError> {
         return view.verify().map_err(wrong);
     }
     check_links(view).map_err(wrong)?;
+    check_value_sums(view).map_err(wrong)?;
     let hash = view.recompute_hash().map_err(wrong)?;
     if hash == view.hash() { Ok(()) } else { Err(LoadError::Malformed(WHAT)) }
 }

@@ -93,6 +93,7 @@ impl Store {
         let txn = self.writers_txn()?;
         let Some(since) = self.tables.find_meta::<DeferredSince>(&txn)? else { return Ok(()) };
         let _walk = self.walk();
+        let _scan = self.read_ahead().for_scan();
         self.pending.deferred.store(Arc::new(DeferredRows::rebuild(&txn, self.tables, since)?));
         Ok(())
     }
@@ -167,6 +168,10 @@ impl Store {
     /// crashes the process during the scan, the next start finds the file and checks all pages.
     pub(crate) fn walk(&self) -> lmdb::ScanMarker {
         lmdb::mark_full_scan(&self.env, &self.file.scans)
+    }
+
+    pub(super) fn read_ahead(&self) -> &lmdb::ReadAhead {
+        &self.file.read_ahead
     }
 
     /// Copies the file of the tables into the new directory `dir`, and opens the copy. No flush may run meanwhile.

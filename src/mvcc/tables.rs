@@ -258,12 +258,14 @@ impl Tables {
     pub(super) fn large_value(
         &self,
         txn: &RoTxn<'_>,
+        read_ahead: &lmdb::ReadAhead,
         key: &[u8],
         at: Position,
     ) -> Result<Bytes, Fault> {
         let row_key = position_key(at);
         let row = self.raw(txn, Table::Values, &row_key)?;
         let row = row.ok_or_else(|| Table::Values.missing(&row_key))?;
+        read_ahead.fetch(row);
         match LargeValue::peek(content(Table::Values, &row_key, row)?) {
             Some((its, value)) if its == key => Ok(Bytes::copy_from_slice(value)),
             _ => Err(Table::Values.corrupt(&row_key)),

@@ -212,6 +212,7 @@ impl View {
             deferred: &self.deferred,
             txn: &self.txn,
             tables: self.version.store.tables,
+            read_ahead: self.version.store.read_ahead(),
             revision: head.revision,
             compact_revision: head.compact_revision,
         }

@@ -91,7 +91,7 @@ pub use map::{Map, MapEntry};
 pub use map_range::{MapPage, MapRange};
 pub use members::{MemberList, PromoteMember, RemoveMember, ReplaceMember};
 pub use operator::{MoveLeader, RecentEvents};
-pub(crate) use pages::first_after;
+pub(crate) use pages::{Pages, first_after};
 pub use reads::{Get, RangeRead, StatusRead};
 pub use remote::ClientBuilder;
 #[cfg(feature = "node")]

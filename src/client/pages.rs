@@ -32,7 +32,7 @@ pub(super) const BEGUN_ANEW_MAX: usize = 4;
 
 /// The part of a range that has not been read yet.
 #[derive(Clone, Debug)]
-pub(super) struct Pages {
+pub(crate) struct Pages {
     sender: RequestSender,
     op: RangeOp,
     fresh: Freshness,
@@ -43,6 +43,22 @@ pub(super) struct Pages {
     left: Option<u32>,
     done: bool,
     order: Order,
+}
+
+/// Gathers the pages of a whole range.
+pub(super) trait PageCollector: Default {
+    fn add(&mut self, page: Vec<KeyValue>);
+
+    /// Whether the next page has to have its values.
+    fn needs_values(&self) -> bool {
+        true
+    }
+}
+
+impl PageCollector for Vec<KeyValue> {
+    fn add(&mut self, page: Vec<KeyValue>) {
+        self.extend(page);
+    }
 }
 
 /// The order that the application has requested. Pages arrive in key order, so for any other order the client reads all
@@ -128,6 +144,16 @@ impl Pages {
     /// Reads all entries, and returns them with the revision at which they were read. If that revision is compacted
     /// meanwhile, the range is read again at a newer one. A timeout that was set applies to the whole read.
     pub(super) async fn read_all(self) -> Result<(Vec<KeyValue>, Revision)> {
+        let order = self.order;
+        let (mut all, revision) = self.collect().await?;
+        if order.by != SortBy::Key {
+            order.arrange(&mut all);
+        }
+        Ok((all, revision))
+    }
+
+    /// Like [`read_all`](Self::read_all), for any collector, and in the order of the keys.
+    pub(super) async fn collect<C: PageCollector>(self) -> Result<(C, Revision)> {
         let total = self.timeout;
         // If the timeout is so long that the addition overflows, there is no deadline.
         let deadline = total.and_then(|total| Instant::now().checked_add(total));
@@ -148,23 +174,33 @@ impl Pages {
         }
     }
 
-    async fn read_once(mut self, deadline: Option<Instant>) -> Result<(Vec<KeyValue>, Revision)> {
+    async fn read_once<C: PageCollector>(
+        mut self,
+        deadline: Option<Instant>,
+    ) -> Result<(C, Revision)> {
         let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
-        let mut all = Vec::new();
+        let mut all = C::default();
         loop {
             self.timeout = deadline.map(left).or(self.timeout);
             let Some(page) = self.next().await? else { break };
-            all.extend(page);
+            all.add(page);
+            self.op.keys_only |= !all.needs_values();
         }
-        let revision = self.revision.ok_or_else(|| malformed("range read: no revision"))?;
-        if self.order.by != SortBy::Key {
-            self.order.arrange(&mut all);
-        }
-        Ok((all, revision))
+        Ok((all, self.revision()?))
     }
 
-    /// Reads the next page. Returns `None` after the last one.
-    async fn next(&mut self) -> Result<Option<Vec<KeyValue>>> {
+    /// The revision of all pages, once the first one was read.
+    pub(crate) fn revision(&self) -> Result<Revision> {
+        self.revision.ok_or_else(|| malformed("range read: no revision"))
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.done
+    }
+
+    /// Reads the next page. Returns `None` after the last one. After an error, the next call reads
+    /// the same page.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>> {
         if self.done {
             return Ok(None);
         }

@@ -306,7 +306,7 @@ impl RangeRead<'_> {
         self.pages().read_all().await
     }
 
-    fn pages(self) -> Pages {
+    pub(crate) fn pages(self) -> Pages {
         Pages::new(self.client.sender().clone(), self.op, self.fresh, self.timeout)
     }
 

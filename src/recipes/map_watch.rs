@@ -18,7 +18,7 @@
 use super::support::range_watch::{RangeUpdate, RangeWatch};
 use super::support::retry::{Repeats, repeat_while};
 use crate::client::runtime::yield_now;
-use crate::client::{Client, Map, MapEntry};
+use crate::client::{Client, Map, MapEntry, Pages};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use crate::util::backoff::SeededRandom;
@@ -151,6 +151,8 @@ struct UnreadableKeys {
 /// The entries of a fresh start that have not been delivered.
 struct ExistingEntries {
     entries: std::vec::IntoIter<KeyValue>,
+    /// The pages that follow `entries`, if there are any.
+    pages: Option<Box<Pages>>,
     revision: Revision,
     has_begun: bool,
 }
@@ -257,15 +259,20 @@ impl<T: DeserializeOwned> Feed<T> {
         let mut range = RangeWatch::for_caller(client, vec![KeyRange::prefix(prefix)], next.into());
         let mut existing = None;
         if next == 0 {
-            let (entries, revision) = range.read_and_watch().await?;
-            existing = Some(ExistingEntries::new(entries, revision));
+            let (entries, pages) = range.read_first_page().await?;
+            let first = ExistingEntries::new(entries, pages.revision()?);
+            let pages = (!pages.is_done()).then(|| Box::new(pages));
+            existing = Some(ExistingEntries { pages, ..first });
         }
         Ok(Self { map, range, group, map_hash, next, unreadable, existing })
     }
 
     async fn next(&mut self) -> Result<MapBatch<T>> {
         loop {
-            if let Some(existing) = self.existing.take() {
+            if let Some(mut existing) = self.existing.take() {
+                if existing.entries.len() == 0 {
+                    Box::pin(self.read_page(&mut existing)).await?;
+                }
                 // A consumer that never waits would hold its thread until the last entry.
                 yield_now().await;
                 return Ok(self.next_part(existing));
@@ -290,6 +297,29 @@ impl<T: DeserializeOwned> Feed<T> {
         }
     }
 
+    /// Refills `existing`, if it has further pages. Waits through an outage.
+    async fn read_page(&mut self, existing: &mut ExistingEntries) -> Result<()> {
+        while let Some(pages) = &mut existing.pages {
+            match pages.next().await {
+                Ok(page) => {
+                    existing.entries = page.unwrap_or_default().into_iter();
+                    existing.pages.take_if(|pages| pages.is_done());
+                    break;
+                }
+                // The consumer is slower than the history lasts, and would be so again. So the
+                // watch begins afresh, with all entries in memory.
+                Err(error) if error.kind() == ErrorKind::Compacted => {
+                    if let Some((entries, revision)) = self.range.resume(error).await? {
+                        self.group = group_of(self.map.parts().0).await?;
+                        *existing = ExistingEntries::new(entries, revision);
+                    }
+                }
+                Err(error) => self.range.pause_after(error).await?,
+            }
+        }
+        Ok(())
+    }
+
     fn next_part(&mut self, mut existing: ExistingEntries) -> MapBatch<T> {
         let mut changes = Vec::new();
         if !std::mem::replace(&mut existing.has_begun, true) {
@@ -298,7 +328,7 @@ impl<T: DeserializeOwned> Feed<T> {
         }
         changes.extend(existing.entries.by_ref().take(PART_ENTRIES).map(|kv| self.decode(&kv)));
         let revision = existing.revision;
-        if existing.entries.len() == 0 {
+        if existing.entries.len() == 0 && existing.pages.is_none() {
             changes.push(MapChange::Synced);
             self.next = revision.next().get();
         } else {
@@ -410,7 +440,7 @@ fn hash_of<T>(map: &Map<T>, key: &[u8]) -> u64 {
 
 impl ExistingEntries {
     fn new(entries: Vec<KeyValue>, revision: Revision) -> Self {
-        Self { entries: entries.into_iter(), revision, has_begun: false }
+        Self { entries: entries.into_iter(), pages: None, revision, has_begun: false }
     }
 }
 

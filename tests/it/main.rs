@@ -19,6 +19,7 @@ mod group;
 mod growing;
 mod ip_versions;
 mod kit;
+mod large_reads;
 mod leftovers;
 mod lifecycle;
 mod log_dir;

@@ -80,15 +80,12 @@ struct BufferState {
 }
 
 impl WatchBuffer {
-    /// Creates a buffer that begins with `existing` changes, and continues at `next`.
-    pub(super) fn new(existing: VecDeque<Changes>, next: Revision) -> Self {
-        let queue = existing.into_iter().map(|changes| QueuedChanges::new(Arc::new(changes)));
-        let queue: VecDeque<QueuedChanges> = queue.collect();
-        let bytes = queue.iter().map(|queued| queued.bytes).sum();
+    /// Creates an empty buffer for the changes from `next` on.
+    pub(super) fn new(next: Revision) -> Self {
         let state = BufferState {
-            paused: bytes >= BUFFER_BYTES_MAX,
-            queue,
-            bytes,
+            paused: false,
+            queue: VecDeque::new(),
+            bytes: 0,
             next: Position::start_of(next),
             step: None,
             end: None,

@@ -19,6 +19,7 @@
 //! neither that task nor other watches.
 
 mod buffer;
+mod existing;
 pub(super) mod handle;
 mod messages;
 mod multiplexer;
@@ -28,17 +29,16 @@ pub(super) mod staleness;
 use super::Client;
 use crate::api;
 use crate::error::{Error, Result};
-use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
-use crate::util::erased::sort_by_key;
+use crate::types::{Changes, KeyRange, Revision};
 use buffer::WatchBuffer;
+use existing::{ListedRange, UnreceivedEntries};
 use futures::future::{BoxFuture, poll_fn};
 use futures::{FutureExt, Stream, select_biased};
 use messages::{WatchId, WatchPlan};
-use std::collections::VecDeque;
 use std::future::IntoFuture;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 /// # Watches
@@ -119,8 +119,11 @@ impl<'a> WatchBuilder<'a> {
 
     /// Yields the existing entries first, as puts, and then all changes after that, without gap or overlap.
     ///
-    /// The existing entries are grouped by the revision of their last write, the oldest first. They are held in memory
-    /// until they are received. Replaces [`from`](Self::from).
+    /// The existing entries are grouped by the revision of their last write, the oldest first. Replaces
+    /// [`from`](Self::from).
+    ///
+    /// Of a range above 4 MiB, the watch holds only the keys in memory, and fetches the values as they are received.
+    /// If the history is compacted meanwhile, an entry that has changed again comes only as that later change.
     pub fn with_existing(mut self) -> Self {
         self.start = Start::Existing;
         self
@@ -161,25 +164,29 @@ impl<'a> WatchBuilder<'a> {
         api::check_range(&plan.range)?;
         let root = client.root();
         let (existing, next) = match start {
-            Start::At(revision) => (VecDeque::new(), revision),
+            Start::At(revision) => (None, revision),
             // Get the current revision with a linearizable read. A lagging member's own revision may be old, and the
             // watch would then begin in the past.
-            Start::Now => (VecDeque::new(), client.sender().revision(timeout).await?.next()),
+            Start::Now => (None, client.sender().revision(timeout).await?.next()),
             Start::Existing => {
                 client.sender().await_first_group(timeout).await?;
                 let mut read = root.range(plan.range.clone());
                 if let Some(wait) = timeout {
                     read = read.timeout(wait);
                 }
-                let (entries, revision) = read.read_all().await?;
-                let existing = if plan.puts { by_revision(entries) } else { VecDeque::new() };
-                (existing, revision.next())
+                if plan.puts {
+                    let (range, revision) = read.pages().collect::<ListedRange>().await?;
+                    let existing = UnreceivedEntries::new(root.clone(), range, revision).await?;
+                    (Some(Box::new(existing)), revision.next())
+                } else {
+                    (None, read.keys_only().limit(1).await?.revision.next())
+                }
             }
         };
-        let buffer = Arc::new(WatchBuffer::new(existing, next));
+        let buffer = Arc::new(WatchBuffer::new(next));
         let range_bytes = plan.range.bytes();
         let id = client.multiplexer().open(buffer.clone(), plan)?;
-        Ok(Watch { client: client.clone(), id, range_bytes, buffer, ended: false })
+        Ok(Watch { client: client.clone(), id, range_bytes, existing, buffer, ended: false })
     }
 }
 
@@ -190,21 +197,6 @@ impl<'a> IntoFuture for WatchBuilder<'a> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.open())
     }
-}
-
-/// Turns existing entries into put events, grouped by the revision of their last write, the oldest first.
-fn by_revision(mut entries: Vec<KeyValue>) -> VecDeque<Changes> {
-    sort_by_key(&mut entries, |kv| kv.mod_revision);
-    let mut all = Vec::<Changes>::new();
-    for kv in entries {
-        let revision = kv.mod_revision;
-        let event = Event::Put { kv, prev: None };
-        match all.last_mut() {
-            Some(changes) if changes.revision == revision => changes.events.push(event),
-            _ => all.push(Changes { revision, events: vec![event] }),
-        }
-    }
-    all.into()
 }
 
 /// A stream of all changes of a key or range, one revision at a time. Returned by
@@ -241,6 +233,8 @@ pub struct Watch {
     client: Client,
     id: WatchId,
     range_bytes: usize,
+    /// What comes before the changes in `buffer`.
+    existing: Option<Box<UnreceivedEntries>>,
     buffer: Arc<WatchBuffer>,
     /// Whether the [`Stream`] has yielded an error, after which it yields only `None`.
     ended: bool,
@@ -290,7 +284,8 @@ impl Watch {
     /// ```
     #[must_use]
     pub fn position(&self) -> Revision {
-        self.client.multiplexer().position(&self.buffer)
+        let existing = self.existing.as_ref().and_then(|existing| existing.position());
+        existing.unwrap_or_else(|| self.client.multiplexer().position(&self.buffer))
     }
 
     /// Requests a progress report from the member. Returns the revision up to which this watch has all its changes.
@@ -298,7 +293,7 @@ impl Watch {
     ///
     /// Without this call, the position of a watch on a quiet range can lag for many seconds. The call takes one round
     /// trip, and advances all watches of the client. The result is the member's current revision, unless a watch is
-    /// still catching up with history, or this watch's buffer is full. In that case receive the changes, and call
+    /// still catching up with history or existing entries, or this watch's buffer is full. In that case receive the changes, and call
     /// again. A watch that begins at a future revision returns the revision before its start.
     ///
     /// The future does not borrow the watch, so that the application can receive changes meanwhile.
@@ -322,15 +317,19 @@ impl Watch {
     /// ```
     pub fn progress(&self) -> impl Future<Output = Result<Revision>> + Send + use<> {
         let (client, buffer) = (self.client.clone(), Arc::clone(&self.buffer));
+        let failure = self.failure().cloned();
+        let unfetched = self.existing.as_ref().and_then(|existing| existing.unfetched());
         async move {
+            failure.map_or(Ok(()), Err)?;
             let (sender, waited) = (client.sender(), client.sender().timeout());
             if sender.has_ended() {
                 return Err(sender.closed());
             }
-            select_biased! {
-                arrived = client.multiplexer().prompt(&buffer).fuse() => arrived,
-                () = sender.sleep(waited).fuse() => Err(sender.late(waited)),
-            }
+            let arrived = select_biased! {
+                arrived = client.multiplexer().prompt(&buffer).fuse() => arrived?,
+                () = sender.sleep(waited).fuse() => return Err(sender.late(waited)),
+            };
+            Ok(unfetched.map_or(arrived, |next| next.get().saturating_sub(1).into()))
         }
     }
 
@@ -352,7 +351,12 @@ impl Watch {
     /// ```
     #[must_use]
     pub fn is_stale(&self) -> bool {
-        self.client.has_stale_watches() || self.buffer.has_ended()
+        self.client.has_stale_watches() || self.buffer.has_ended() || self.failure().is_some()
+    }
+
+    /// The error that has ended the watch before its last existing entry.
+    fn failure(&self) -> Option<&Error> {
+        self.existing.as_ref()?.failure()
     }
 
     /// How many changes are buffered, and about how many bytes they take.
@@ -361,7 +365,13 @@ impl Watch {
         self.buffer.held()
     }
 
-    fn poll_recv(&self, context: &Context<'_>) -> Poll<Result<Changes, Error>> {
+    fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Changes, Error>> {
+        if let Some(existing) = &mut self.existing {
+            if let Some(changes) = ready!(existing.poll_next(context))? {
+                return Poll::Ready(Ok(self.client.sender().namespace().changes(changes)));
+            }
+            self.existing = None;
+        }
         let taken = self.client.multiplexer().poll_take(self.id, &self.buffer, context);
         taken.map_ok(|changes| {
             // The task that has fetched the changes may belong to another client.

@@ -228,10 +228,9 @@ impl MultiplexerLoop {
     fn handle(&mut self, message: Message) -> bool {
         match message {
             Message::Open(id, buffer, plan) => {
-                let has_space = !buffer.is_paused();
                 let entry = WatchEntry { buffer, plan, cursor: None, partial: None };
                 self.watches.insert(id, entry);
-                let needs_cursor = has_space && !self.share_cursor(id);
+                let needs_cursor = !self.share_cursor(id);
                 if needs_cursor {
                     self.joining.push_back(id);
                 }

@@ -188,13 +188,15 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
     pub async fn mirror_with(&self, consistency: Consistency) -> Result<Mirror<T>> {
         let (client, prefix, _) = self.parts();
         let ranges = vec![KeyRange::prefix(prefix)];
-        let (range, entries, revision) = RangeWatch::open_all(client, ranges, consistency).await?;
+        let mut range = RangeWatch::for_copy(client, ranges, consistency);
+        let writer = MirrorWriter::new(self.clone());
+        Box::pin(writer.fill(&mut range)).await?;
         let progress = Arc::new(Notify::new());
         let next = async |(mut range, asked): (RangeWatch, Arc<Notify>)| {
             Some((range.next_or_progress(|| asked.notified()).await, (range, asked)))
         };
         let updates = stream::unfold((range, Arc::clone(&progress)), next);
-        Mirror::follow(self, (entries, revision), updates.boxed(), progress).await
+        Ok(Mirror::of(writer, client.clone(), updates.boxed(), progress))
     }
 }
 
@@ -207,16 +209,24 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Mirror<T> {
         updates: BoxStream<'static, Result<RangeUpdate>>,
         progress: Arc<Notify>,
     ) -> Result<Self> {
-        let client = map.parts().0.clone();
         let writer = MirrorWriter::new(map.clone());
         writer.apply(vec![RangeUpdate::Reread(entries, revision)]).await?;
+        Ok(Self::of(writer, map.parts().0.clone(), updates, progress))
+    }
+
+    fn of(
+        writer: Arc<MirrorWriter<T>>,
+        client: Client,
+        updates: BoxStream<'static, Result<RangeUpdate>>,
+        progress: Arc<Notify>,
+    ) -> Self {
         let (state, reached) = (writer.state.subscribe(), writer.reached.subscribe());
         let indexes = Arc::clone(&writer.indexes);
         let task = client.spawn(async move {
             let error = until_end(writer.keep_current(updates)).await;
             writer.state.send_modify(|state| state.end = Some(error));
         });
-        Ok(Self { state, reached, progress, indexes, client, _task: Arc::new(task) })
+        Self { state, reached, progress, indexes, client, _task: Arc::new(task) }
     }
 }
 

@@ -4,6 +4,8 @@ use super::Mirror;
 use crate::client::fake::{Fake, Fault, Kind};
 use crate::error::{ErrorKind, Reason};
 use crate::types::Op;
+use crate::util::backoff::SeededRandom;
+use std::collections::BTreeMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -149,4 +151,37 @@ async fn a_shutdown_ends_a_mirror_and_no_task_remains_after_its_last_clone_is_dr
     drop(clone);
     fake.settle().await;
     assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_opens_beside_a_writer_although_the_history_is_shorter_than_its_read() {
+    for seed in 0..20 {
+        let (fake, mut random) = (Fake::new(), SeededRandom::new(seed));
+        let mut model = BTreeMap::from_iter((10..70).map(|number| (number.to_string(), 0)));
+        let written = model.keys().map(|key| fake.put(&format!("n/{key}"), "0"));
+        let mut states = BTreeMap::from([(written.max().unwrap(), model.clone())]);
+        // A read takes twenty pages of 100 ms each, and the history lasts for 50 ms.
+        fake.world().page = 3;
+        (0..200).for_each(|_| fake.next(Kind::Query, Fault::Delay(Duration::from_millis(100))));
+        let write = async {
+            for value in 1..u64::MAX {
+                sleep(Duration::from_millis(10)).await;
+                let key = (10 + random.next() % 60).to_string();
+                let revision = if model.remove(&key).is_some() && random.next() % 3 == 0 {
+                    fake.delete(&format!("n/{key}"))
+                } else {
+                    model.insert(key.clone(), value);
+                    fake.put(&format!("n/{key}"), &value.to_string())
+                };
+                states.insert(revision, model.clone());
+                states.keys().nth_back(5).into_iter().for_each(|old| fake.compact(*old));
+            }
+        };
+        let client = fake.client();
+        let mirror = tokio::select! {
+            mirror = client.mirror::<u64>("n/") => mirror.unwrap(),
+            () = write => unreachable!(),
+        };
+        assert_eq!(BTreeMap::from_iter(shown(&mirror)), states[&mirror.revision()], "seed {seed}");
+    }
 }

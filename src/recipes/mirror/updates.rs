@@ -5,10 +5,11 @@
 
 use super::snapshot::{MirroredValue, SharedKey, Snapshot};
 use crate::client::Map;
-use crate::error::{Error, Reason, Result};
-use crate::recipes::support::range_watch::RangeUpdate;
-use crate::types::{Event, KeyValue, Revision};
+use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
+use crate::types::{Changes, Event, KeyValue, Revision};
 use crate::util::poison::IgnorePoison;
+use futures::future::join;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use serde::de::DeserializeOwned;
@@ -51,6 +52,27 @@ impl<T: DeserializeOwned + Send + Sync + 'static> MirrorWriter<T> {
         let state = watch::Sender::new(MirrorState { snapshot: Snapshot::default(), end: None });
         let reached = watch::Sender::new(Revision::from(0));
         Arc::new(Self { map, state, reached, indexes: Arc::default() })
+    }
+
+    /// Reads the first entries, and opens the watch of `range`. Each page is decoded and dropped
+    /// while the next one is read, so the stored values are never all in memory.
+    pub(super) async fn fill(self: &Arc<Self>, range: &mut RangeWatch) -> Result<()> {
+        let (mut page, mut pages) = range.read_first_page().await?;
+        let revision = pages.revision()?;
+        loop {
+            let events = page.into_iter().map(|kv| Event::Put { kv, prev: None }).collect();
+            let puts = vec![RangeUpdate::Changes(Changes { revision, events })];
+            let (applied, next) = join(self.apply(puts), pages.next()).await;
+            applied?;
+            page = match next {
+                Ok(Some(page)) => page,
+                Ok(None) => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::Compacted => break,
+                Err(error) => return Err(error),
+            };
+        }
+        let (entries, revision) = range.read_and_watch().await?;
+        self.apply(vec![RangeUpdate::Reread(entries, revision)]).await
     }
 
     /// Applies each update, until the watch fails permanently. Returns that error.

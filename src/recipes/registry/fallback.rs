@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::recipes::support::range_mirror::by_key;
 use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
-use crate::types::{Changes, Consistency, Event, KeyRange, KeyValue, Revision};
+use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use tokio::sync::Notify;
@@ -38,8 +38,7 @@ struct InstanceRange {
 impl FallbackWatch {
     pub(super) async fn open(client: &Client, prefixes: [&str; 2]) -> Result<Self> {
         let ranges = prefixes.map(KeyRange::prefix).to_vec();
-        let (watch, entries, revision) =
-            RangeWatch::open_all(client, ranges, Consistency::Linearizable).await?;
+        let (watch, entries, revision) = RangeWatch::open_all(client, ranges).await?;
         let ranges = prefixes.map(|prefix| InstanceRange::of(prefix, &entries));
         Ok(Self { watch, ranges, revision })
     }

@@ -7,18 +7,20 @@
 //!                 └── history was compacted ◀────┘
 //! ```
 
-use crate::client::{Client, Watch};
+use crate::client::{Client, Pages, Watch, first_after};
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::types::{Changes, Consistency, KeyRange, KeyValue, Revision};
+use crate::types::{Changes, Consistency, Event, KeyRange, KeyValue, Revision};
 use crate::util::backoff::Backoff;
-use futures::future::{join_all, select_all};
+use bytes::Bytes;
+use futures::future::{join_all, select_all, try_join_all};
 use futures::{FutureExt, select_biased};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often several ranges are read if a compaction comes between their reads.
+/// How often a read beside a watch begins, if a compaction overtakes that watch.
 const READS_MAX: usize = 3;
 
 /// Follows one or more disjoint ranges, as if they were one.
@@ -60,23 +62,42 @@ impl RangeWatch {
         client: &Client,
         range: KeyRange,
     ) -> Result<(Self, Vec<KeyValue>, Revision)> {
-        Self::open_all(client, vec![range], Consistency::Linearizable).await
+        Self::open_all(client, vec![range]).await
     }
 
     pub(crate) async fn open_all(
         client: &Client,
         ranges: Vec<KeyRange>,
-        consistency: Consistency,
     ) -> Result<(Self, Vec<KeyValue>, Revision)> {
-        let mut watch = Self::for_caller(client, ranges, Revision::from(0));
-        watch.has_caller = false;
-        watch.consistency = consistency;
+        let mut watch = Self::for_copy(client, ranges, Consistency::Linearizable);
         let (entries, revision) = watch.read_and_watch().await?;
-        if consistency != Consistency::Linearizable {
-            // Only the member's first answer to the watch says whether these entries may be stale.
-            watch.watches[0].watch.progress().await?;
-        }
         Ok((watch, entries, revision))
+    }
+
+    /// For a local copy. Reads nothing, and opens no watch yet.
+    pub(crate) fn for_copy(
+        client: &Client,
+        ranges: Vec<KeyRange>,
+        consistency: Consistency,
+    ) -> Self {
+        Self { has_caller: false, consistency, ..Self::for_caller(client, ranges, 0.into()) }
+    }
+
+    /// Reads the first page of the only range, and watches from its revision on. Also returns the
+    /// other pages. If they are compacted, go on with [`read_and_watch`](Self::read_and_watch).
+    pub(crate) async fn read_first_page(&mut self) -> Result<(Vec<KeyValue>, Pages)> {
+        let read = self.client.range(self.ranges[0].clone()).consistency(self.consistency);
+        let mut pages = read.pages();
+        let first = pages.next().await?.unwrap_or_default();
+        self.watch_from(pages.revision()?.next()).await?;
+        if self.consistency != Consistency::Linearizable {
+            // Only the member's first answer to the watch says whether these entries may be stale.
+            match self.watches[0].watch.progress().await {
+                Err(error) if error.kind() != ErrorKind::Compacted => return Err(error),
+                _ => {}
+            }
+        }
+        Ok((first, pages))
     }
 
     /// For a call that waits for the changes from revision `first` on. Opens no watch yet.
@@ -221,7 +242,7 @@ impl RangeWatch {
     }
 
     /// Waits before the next attempt, or returns `error` if it is permanent.
-    async fn pause_after(&mut self, error: Error) -> Result<()> {
+    pub(crate) async fn pause_after(&mut self, error: Error) -> Result<()> {
         let is_refusal = !error.is_retryable_after_reread();
         if self.client.is_final(&error) || (self.has_caller && is_refusal) {
             return Err(error);
@@ -233,23 +254,76 @@ impl RangeWatch {
 
     /// Reads all ranges at one revision, and watches them from the next one.
     pub(crate) async fn read_and_watch(&mut self) -> Result<(Vec<KeyValue>, Revision)> {
-        let mut reads = 0;
-        'again: loop {
-            reads += 1;
-            let first = self.client.range(self.ranges[0].clone()).consistency(self.consistency);
-            let (mut entries, revision) = first.read_all().await?;
-            for range in &self.ranges[1..] {
-                match self.client.range(range.clone()).at(revision).read_all().await {
-                    Err(error) if error.kind() == ErrorKind::Compacted && reads < READS_MAX => {
-                        continue 'again;
-                    }
-                    read => entries.extend(read?.0),
-                }
+        let mut read = Box::pin(self.read_at_one_revision()).await;
+        for _ in 0..READS_MAX {
+            if read.as_ref().is_err_and(|error| error.kind() == ErrorKind::Compacted) {
+                read = Box::pin(self.read_beside_watch()).await;
             }
-            self.watch_from(revision.next()).await?;
-            self.pauses.reset();
-            return Ok((entries, revision));
         }
+        let (entries, revision) = read?;
+        self.watch_from(revision.next()).await?;
+        self.pauses.reset();
+        Ok((entries, revision))
+    }
+
+    async fn read_at_one_revision(&self) -> Result<(Vec<KeyValue>, Revision)> {
+        let first = self.client.range(self.ranges[0].clone()).consistency(self.consistency);
+        let (mut pages, mut entries) = (first.pages(), Vec::new());
+        while let Some(page) = pages.next().await? {
+            entries.extend(page);
+        }
+        let revision = pages.revision()?;
+        for range in &self.ranges[1..] {
+            entries.extend(self.client.range(range.clone()).at(revision).read_all().await?.0);
+        }
+        Ok((entries, revision))
+    }
+
+    /// Reads ranges that take longer to read than the history lasts. Each page is of the newest
+    /// revision, and a watch brings the earlier pages up to that revision.
+    async fn read_beside_watch(&self) -> Result<(Vec<KeyValue>, Revision)> {
+        let start = self.client.sender().revision(None).await?.next();
+        let mut beside = Self::for_caller(&self.client, self.ranges.clone(), start);
+        beside.watch_from(start).await?;
+        let mut entries = BTreeMap::new();
+        for range in &self.ranges {
+            let mut rest = Some(range.clone());
+            while let Some(range) = rest.take_if(|rest| !rest.is_empty()) {
+                // A linearizable read, so that no page is older than a change that was applied.
+                let mut pages = self.client.range(range.clone()).pages();
+                let page = pages.next().await?.unwrap_or_default();
+                if !pages.is_done()
+                    && let Some(last) = page.last()
+                {
+                    rest = Some(KeyRange { start: first_after(&last.key), ..range });
+                }
+                entries.extend(page.into_iter().map(|kv| (kv.key.clone(), kv)));
+                beside.apply_up_to(pages.revision()?, &mut entries).await?;
+            }
+        }
+        let revision = beside.position().get().saturating_sub(1).into();
+        Ok((entries.into_values().collect(), revision))
+    }
+
+    /// Applies all changes up to `revision`, and perhaps later ones. Fails in an outage.
+    async fn apply_up_to(
+        &mut self,
+        revision: Revision,
+        entries: &mut BTreeMap<Bytes, KeyValue>,
+    ) -> Result<()> {
+        while self.position() <= revision {
+            let Some(changes) = self.receive().now_or_never() else {
+                try_join_all(self.watches.iter().map(|open| open.watch.progress())).await?;
+                continue;
+            };
+            for event in changes?.events {
+                match event {
+                    Event::Put { kv, .. } => entries.insert(kv.key.clone(), kv),
+                    Event::Delete { key, .. } => entries.remove(&key),
+                };
+            }
+        }
+        Ok(())
     }
 
     async fn watch_from(&mut self, first: Revision) -> Result<()> {

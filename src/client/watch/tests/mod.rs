@@ -18,7 +18,6 @@ use crate::error::{ErrorKind, Reason};
 use crate::types::{Changes, Consistency, Event, KeyRange, Op, Revision};
 use futures::StreamExt;
 use futures::future::join_all;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -244,7 +243,7 @@ async fn a_split_revision_is_delivered_at_once_if_its_later_parts_have_no_watche
     assert!(began.elapsed() < Duration::from_millis(100));
     // No fragment contains a matching event, so nothing is delivered.
     let position = Position { revision, sub: 3 };
-    let cursor = WatchBuffer::new(VecDeque::new(), revision);
+    let cursor = WatchBuffer::new(revision);
     let nothing = QueuedChanges::new(Changes { revision, events: Vec::new() }.into());
     assert!(cursor.fill([nothing].into_iter(), position, 1));
     assert_eq!(cursor.held(), (0, 0));

@@ -9,7 +9,7 @@ RELEASED ?= 7a7f9811
 TIMED ?=
 
 .PHONY: verify lints test run-examples quick fix check generate sim mutants fuzz stress network \
-	histories replicas cluster etcd upgrade old-programs builds measure size release-check help
+	histories replicas cluster etcd upgrade old-programs builds measure endurance size release-check help
 
 DEBUG = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
@@ -378,9 +378,9 @@ builds.platforms.run = .ci/platforms $(PLATFORMS)
 builds.oldest.build = $(if $(STAGE),.ci/oldest --no-run)
 builds.oldest.run = .ci/oldest
 
-## Repeat measurements of the manual: takeover floors puts steady maps fleet overload shards test-groups
+## Repeat measurements of the manual: takeover floors puts steady recovery readers maps fleet overload shards test-groups
 measure:
-	$(call parts,takeover floors puts steady maps fleet overload shards test-groups)
+	$(call parts,takeover floors puts steady recovery readers maps fleet overload shards test-groups)
 
 BENCH_BUILD = cargo build $(OPTIMIZED) --bin quorate-bench
 
@@ -409,6 +409,10 @@ measure.puts.run = $(RELEASE)/quorate-bench puts $(OPTIONS)
 
 measure.steady.build = $(BENCH_BUILD)
 measure.steady.run = $(RELEASE)/quorate-bench steady $(OPTIONS)
+measure.recovery.build = $(BENCH_BUILD)
+measure.recovery.run = $(RELEASE)/quorate-bench recovery $(OPTIONS)
+measure.readers.build = $(BENCH_BUILD)
+measure.readers.run = $(RELEASE)/quorate-bench readers $(OPTIONS)
 
 # 10,000 clients stay for ten minutes, and through a kill of each member.
 measure.fleet.build = $(BENCH_BUILD)
@@ -426,6 +430,12 @@ endef
 
 # The start of a group of `quorate::testing`, a failover in it, and 200 of them at once.
 measure.test-groups.run = cargo test --locked --test recipes two_hundred_groups -- --ignored --nocapture
+
+# It needs root. OPTIONS='--mib 4096 --minutes 60' is the full size, and needs 35 GB of disk.
+## Take steady writes with more data than memory, through a restart, a replacement and a mass delete
+endurance:
+	$(BENCH_BUILD)
+	$(RELEASE)/quorate-bench endurance $(OPTIONS)
 
 # ROWS='check debug' selects rows.
 ## Measure what quorate adds to the build of a program; with BESIDE, also at that commit

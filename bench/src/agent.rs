@@ -43,6 +43,14 @@ async fn serve(role: Role) -> Result {
             let node = node.form(founders).await?;
             run_jobs(vec![vec![Quorate(node.client())]], OwnMember::Quorate(Box::new(node))).await
         }
+        Role::Joiner { dir, address, seeds, heartbeat_ms } => {
+            let node =
+                Node::builder(dir).listen(address).heartbeat(Duration::from_millis(heartbeat_ms));
+            let node = node.join(seeds).await?;
+            // A read would prove nothing, because the others answer it while the member is behind.
+            node.ready().await?;
+            run_jobs(vec![vec![Quorate(node.client())]], OwnMember::Quorate(Box::new(node))).await
+        }
         Role::Replica { dir, address, peers } => {
             let expect = peers.len();
             let list = move || std::future::ready(Ok::<_, std::io::Error>(peers.clone()));

@@ -38,6 +38,10 @@ impl Child {
         Ok(serde_json::from_str(&answer)?)
     }
 
+    pub(crate) fn pid(&self) -> Result<u32> {
+        Ok(self.process.id().ok_or("a child process has ended")?)
+    }
+
     pub(crate) async fn kill(mut self) -> Result {
         Ok(self.process.kill().await?)
     }

@@ -17,7 +17,7 @@ use crate::store::{Result, Store};
 use bytes::Bytes;
 use quorate_test_kit::free_port;
 use rustix::process::{Pid, Signal, kill_process};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -170,10 +170,20 @@ impl Group {
         format!("127.0.0.1:{}", self.ports[index].0)
     }
 
+    fn member_dir(&self, index: usize) -> PathBuf {
+        self.dir.path().join(format!("member-{index}"))
+    }
+
     fn spawn(&self, index: usize) -> Result<Member> {
-        let dir = self.dir.path().join(format!("member-{index}"));
+        let (dir, joins) = (self.member_dir(index), index >= self.settings.members);
         std::fs::create_dir_all(&dir)?;
         match self.side {
+            Side::Quorate if joins => {
+                let (address, heartbeat_ms) = (self.address(index), self.settings.heartbeat_ms);
+                let role =
+                    Role::Joiner { dir, address, seeds: vec![self.address(0)], heartbeat_ms };
+                Ok(Member::Agent(Agent::spawn(&self.settings, &role)?))
+            }
             Side::Quorate if self.settings.has_replicas => {
                 let role =
                     Role::Replica { dir, address: self.address(index), peers: self.addresses() };
@@ -208,6 +218,7 @@ impl Group {
                     heartbeat_ms: self.settings.heartbeat_ms,
                     election_ms: self.settings.election_ms,
                     history: self.settings.history,
+                    joins,
                 };
                 let mut command = Command::from(etcd::command(binary, &start)?);
                 Ok(Member::Server(command.kill_on_drop(true).spawn()?))
@@ -382,6 +393,40 @@ impl Group {
         Ok(Duration::from_nanos(at.saturating_sub(began)))
     }
 
+    /// Adds a member with an empty directory. Returns the time until it served a linearizable read.
+    pub(crate) async fn add_member(&mut self) -> Result<Duration> {
+        let index = self.members.len();
+        self.ports.push((free_port(), free_port()));
+        self.members.push(None);
+        if let Some(binary) = &self.settings.etcd {
+            etcd::add_member(binary, &self.address(0), index, self.ports[index].1).await?;
+        }
+        self.start_again(&[index]).await
+    }
+
+    pub(crate) async fn back_up(&self, file: &Path) -> Result {
+        if let Some(binary) = &self.settings.etcd {
+            return etcd::save_snapshot(binary, &self.address(0), file).await;
+        }
+        let client = quorate::Client::connect([self.address(0)]).await?;
+        client.backup(tokio::fs::File::create(file).await?).await?;
+        Ok(())
+    }
+
+    /// Replaces the data of the only member by a backup. Returns the time from the start of the
+    /// restore until a write was acknowledged.
+    pub(crate) async fn restore(&mut self, file: &Path) -> Result<Duration> {
+        self.kill(0).await?;
+        let dir = self.member_dir(0);
+        std::fs::remove_dir_all(&dir)?;
+        let began = Instant::now();
+        match &self.settings.etcd {
+            Some(binary) => etcd::restore_snapshot(binary, file, &dir, self.ports[0].1).await?,
+            None => _ = quorate::admin::Backup::restore(file, dir).await?,
+        }
+        Ok(began.elapsed() + self.start_again(&[0]).await?)
+    }
+
     async fn first_answer_of_etcd(&self, index: usize, write: bool) -> Result<u64> {
         let (until, address) = (Instant::now() + PATIENCE, self.address(index));
         while Instant::now() < until {
@@ -473,7 +518,7 @@ impl Group {
     /// The average disk space of the files of a member.
     pub(crate) fn file_bytes(&self) -> u64 {
         use std::os::unix::fs::MetadataExt;
-        fn of(dir: &std::path::Path) -> u64 {
+        fn of(dir: &Path) -> u64 {
             let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
             entries
                 .map(|entry| match entry.metadata() {

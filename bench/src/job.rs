@@ -113,6 +113,8 @@ pub(crate) struct Load {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Act {
     Put,
+    /// A put of a new key, which is higher than the earlier ones.
+    Append,
     /// One comparison and two puts.
     Txn,
     Get(Fresh),

@@ -10,12 +10,12 @@
 mod agent;
 mod allocations;
 mod calm;
+mod cgroup;
 mod chart;
 mod child;
 mod churn;
 mod common;
 mod compare;
-mod cpu_limit;
 mod etcd;
 mod fleet;
 mod floors;
@@ -35,8 +35,8 @@ mod recorder;
 mod report;
 mod role;
 mod scale;
+mod size;
 mod soak;
-mod steady;
 mod store;
 mod table;
 mod work;
@@ -48,6 +48,7 @@ use group::{Column, Group, Side};
 use job::{Job, Load};
 use plan::{Scale, Task};
 use report::Report;
+use size::{endurance, readers, recovery, steady};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -84,6 +85,12 @@ enum Command {
     Puts(puts::Options),
     /// Overwrite random keys in a small and a large table for minutes, beside etcd.
     Steady(steady::Options),
+    /// Time a restart, a restore and a new member with a million keys, beside etcd.
+    Recovery(recovery::Options),
+    /// Measure the memory of each way to read a million keys, and reads from a cold disk.
+    Readers(readers::Options),
+    /// Run a large group under a memory limit through its maintenance, and fail if a caller notices.
+    Endurance(endurance::Options),
     /// Measure pages, mirrors and typed changes of maps of several sizes.
     Maps(maps::Options),
     /// Time each feature beside the raw requests that it needs, and print the worst ratio first.
@@ -121,6 +128,12 @@ enum Command {
     /// A member or a remote client, which `floors` starts.
     #[command(hide = true)]
     FloorsProcess,
+    /// A member with a reader, which `readers` starts.
+    #[command(hide = true)]
+    ReadersProcess,
+    /// A member, which `endurance` starts.
+    #[command(hide = true)]
+    EnduranceMember,
     /// The new clients, which `overload` starts.
     #[command(hide = true)]
     Arrivals { count: u32, addresses: Vec<String> },
@@ -188,6 +201,11 @@ fn main() -> ExitCode {
         // Both sides get the runtime of `#[tokio::main]`, which a service has.
         Command::Locks(options) => run(Builder::new_multi_thread(), locks::locks(options)),
         Command::Steady(options) => run(Builder::new_multi_thread(), steady::steady(options)),
+        Command::Recovery(options) => in_runtime(recovery::recovery(options)),
+        Command::Readers(options) => in_runtime(readers::readers(options)),
+        Command::ReadersProcess => run(Builder::new_multi_thread(), readers::serve()),
+        Command::Endurance(options) => in_runtime(endurance::endurance(options)),
+        Command::EnduranceMember => run(Builder::new_multi_thread(), size::member::serve()),
         Command::Puts(options) => run(Builder::new_multi_thread(), puts::puts(options)),
         Command::Maps(options) => run(Builder::new_multi_thread(), maps::maps(options)),
         Command::Floors(options) => in_runtime(floors::floors(options)),

@@ -74,6 +74,13 @@ pub(crate) fn disk_written_bytes(dir: &Path) -> Result<u64> {
         .ok_or_else(|| format!("{path} has an unknown layout").into())
 }
 
+/// The bytes that this process has read from a disk so far.
+pub(crate) fn disk_read_bytes() -> Result<u64> {
+    let counts = fs::read_to_string("/proc/self/io")?;
+    let bytes = counts.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    Ok(bytes.ok_or("the kernel does not count the bytes read")?.parse()?)
+}
+
 /// The seventh field. Its unit is always 512 bytes.
 fn sectors_written(stat: &str) -> Option<u64> {
     stat.split_whitespace().nth(6)?.parse().ok()

@@ -17,6 +17,8 @@ pub(crate) enum Role {
         heartbeat_ms: u64,
         history: Option<Duration>,
     },
+    /// A new member with default options. Its agent is ready when it has the group's data.
+    Joiner { dir: PathBuf, address: String, seeds: Vec<String>, heartbeat_ms: u64 },
     /// A replica with default options that follows a configuration, with callers in its process.
     Replica {
         #[serde(rename = "folder")]

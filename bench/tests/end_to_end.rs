@@ -187,6 +187,22 @@ fn steady_overwrites_get_a_row_for_each_size_and_kind_of_caller() {
 }
 
 #[test]
+fn a_restart_a_restore_and_a_new_member_are_timed() {
+    let dir = tempfile::tempdir().unwrap();
+    let line = ["recovery", "--keys=1000", "--run-ms=200", "--without-etcd", "--data=data"];
+    let table = String::from_utf8(run(dir.path(), &line).stdout).unwrap();
+    let cells = table.lines().nth(1).unwrap().split_whitespace().skip(1);
+    assert_eq!(cells.filter(|cell| cell.parse::<f64>().unwrap() > 0.0).count(), 5, "{table}");
+}
+
+#[test]
+fn each_reader_gets_all_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = run(dir.path(), &["readers", "--keys=2500", "--data=data"]);
+    assert_eq!(String::from_utf8(output.stdout).unwrap().lines().count(), 8);
+}
+
+#[test]
 fn a_fleet_keeps_its_sessions_through_a_kill_of_each_member() {
     let dir = tempfile::tempdir().unwrap();
     let line =

@@ -34,6 +34,8 @@ pub(crate) struct Start<'a> {
     pub(crate) election_ms: u64,
     /// How long history is kept. etcd keeps all by default.
     pub(crate) history: Option<std::time::Duration>,
+    /// Whether the member was added to a running cluster.
+    pub(crate) joins: bool,
 }
 
 /// The status of a member.
@@ -91,7 +93,7 @@ pub(crate) fn command(binary: &Path, start: &Start<'_>) -> Result<Command> {
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
     command.args(["--initial-cluster", &members(start.peer_ports)]);
     // After a restart etcd reads this from its directory and ignores the argument.
-    command.args(["--initial-cluster-state", "new"]);
+    command.args(["--initial-cluster-state", if start.joins { "existing" } else { "new" }]);
     command.args(["--initial-cluster-token", "quorate-bench"]);
     command.args(["--heartbeat-interval", &start.heartbeat_ms.to_string()]);
     command.args(["--election-timeout", &start.election_ms.to_string()]);
@@ -108,6 +110,51 @@ pub(crate) fn command(binary: &Path, start: &Start<'_>) -> Result<Command> {
     }
     command.stdout(log.try_clone()?).stderr(log);
     Ok(command)
+}
+
+/// Runs `etcdctl` or `etcdutl` from the directory of `binary`.
+async fn run_tool(binary: &Path, tool: &str, arguments: &[&str]) -> Result {
+    let tool = binary.with_file_name(tool);
+    let output = tokio::process::Command::new(&tool).args(arguments).output().await;
+    let output = output.map_err(|error| format!("{}: {error}", tool.display()))?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into()),
+    }
+}
+
+pub(crate) async fn add_member(
+    binary: &Path,
+    endpoint: &str,
+    index: usize,
+    peer_port: u16,
+) -> Result {
+    let line =
+        ["--endpoints", endpoint, "member", "add", &name(index), "--peer-urls", &url(peer_port)];
+    run_tool(binary, "etcdctl", &line).await
+}
+
+pub(crate) async fn save_snapshot(binary: &Path, endpoint: &str, file: &Path) -> Result {
+    let line = ["--endpoints", endpoint, "snapshot", "save", &file.to_string_lossy()];
+    run_tool(binary, "etcdctl", &line).await
+}
+
+/// Restores a snapshot into `dir`, for the only member of a cluster.
+pub(crate) async fn restore_snapshot(
+    binary: &Path,
+    file: &Path,
+    dir: &Path,
+    peer_port: u16,
+) -> Result {
+    let options = [
+        format!("--data-dir={}", dir.join("data").display()),
+        format!("--name={}", name(0)),
+        format!("--initial-cluster={}", members(&[peer_port])),
+        format!("--initial-advertise-peer-urls={}", url(peer_port)),
+    ];
+    let file = file.to_string_lossy();
+    let line = ["snapshot", "restore", &file].into_iter().chain(options.iter().map(String::as_str));
+    run_tool(binary, "etcdutl", &Vec::from_iter(line)).await
 }
 
 /// Reads the status of the member that serves clients at `endpoint`, as `host:port`, over a new connection.

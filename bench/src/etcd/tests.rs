@@ -74,6 +74,7 @@ fn spawn(binary: &Path, dir: &Path, [peer, client]: [u16; 2]) -> ChildProcess {
         heartbeat_ms: 100,
         election_ms: 1000,
         history: None,
+        joins: false,
     };
     ChildProcess::with_log(&mut server::command(binary, &start).unwrap(), &dir.join("etcd.log"))
 }

@@ -10,9 +10,9 @@
 
 use super::clients::{Fleet, KEY, TTL};
 use super::{PATIENCE, Writer, raise_open_files};
+use crate::cgroup::Cgroup;
 use crate::child::{Child, answer_parent};
 use crate::common::{Common, settings};
-use crate::cpu_limit::CpuLimit;
 use crate::group::{Group, Side};
 use crate::store::Result;
 use clap::Args;
@@ -54,7 +54,7 @@ pub(crate) async fn overload(options: Options) -> Result {
     let group = Group::start(Side::Quorate, &settings(&options.common, None)).await?;
     let fleet = Fleet::connect(Side::Quorate, &group.addresses(), options.clients as usize).await?;
     sleep(Duration::from_secs(options.settle)).await;
-    let limit = |pid| Some(CpuLimit::new(pid, options.member_cpu?));
+    let limit = |pid| Some(Cgroup::of_cpu(pid, options.member_cpu?));
     let _limits = group.pids().into_iter().filter_map(limit).collect::<Result<Vec<_>>>()?;
     let outcome = send_crowd(&options, &group, &fleet).await;
     group.end().await.and(outcome)

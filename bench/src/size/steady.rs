@@ -25,6 +25,12 @@ pub(crate) struct Options {
     keys: Vec<u64>,
     #[arg(long, default_value_t = 200)]
     value_bytes: usize,
+    /// Overwrite only this many of the keys.
+    #[arg(long)]
+    hot_keys: Option<u64>,
+    /// Put new keys in ascending order, in place of overwrites.
+    #[arg(long, conflicts_with_all = ["hot_keys", "other"])]
+    in_order: bool,
     /// For how many milliseconds each row is measured. Half of that passes before it.
     #[arg(long, default_value_t = 60_000)]
     run_ms: u64,
@@ -85,8 +91,9 @@ pub(crate) async fn steady(options: Options) -> Result {
         let mut first_rates = vec![None; columns.len()];
         for &keys in &options.keys {
             let Options { value_bytes, run_ms, .. } = options;
-            let load =
-                Load { keys, value_bytes, run_ms, warm_ms: 0, ..group::load(Act::Put, CALLERS) };
+            let usual = group::load(if options.in_order { Act::Append } else { Act::Put }, CALLERS);
+            let written = options.hot_keys.unwrap_or(keys).clamp(1, keys);
+            let load = Load { keys: written, value_bytes, run_ms, warm_ms: 0, ..usual };
             let mut group = Group::start(side, &settings).await?;
             group.work(columns[0].1, &Job::Fill { from: 0, to: keys, value_bytes }).await?;
             for ((name, column), first_rate) in columns.iter().zip(&mut first_rates) {

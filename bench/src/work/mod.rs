@@ -501,6 +501,9 @@ async fn act_again<S: Store>(store: S, mut caller: Caller, act: Act, keys: u64, 
         let began = Instant::now();
         let outcome = match act {
             Act::Put => store.put(&key(any()), &value).await,
+            Act::Append => {
+                store.put(&format!("{KEYS}n{:020}", monotonic_ns()).into(), &value).await
+            }
             Act::Txn => {
                 let first = any();
                 let puts = [&key(first), &key((first + 1) % keys)];

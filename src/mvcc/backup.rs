@@ -18,34 +18,20 @@
 //! size, and trusts nothing in it. The reader passes its own output to a verifier, so that damaged rows are noticed
 //! when the backup is taken and not only when it is restored.
 //!
-//! The verifier checks that the rows match each other in three ways:
-//! - the hashes of the rows add up to the hash in the *head*, the row with the counters of the state;
-//! - each *large value* (a value with a row of its own) belongs to one current key or one change in the history;
-//! - the leases that the keys name agree with the table `lease_keys`, which lists the keys of each lease.
-//!
-//! These checks do not buffer the rows. Each check keeps a *sum*: it adds the hashes of what is expected and subtracts
-//! the hashes of what is found, so the sum must be 0 at the end. Whether the named leases exist is checked only when
-//! the backup is restored.
+//! The verifier also checks that [the rows match each other](super::totals). Whether the named leases exist is checked
+//! only when the backup is restored.
 //!
 //! Invariants
 //! - The error for a damaged backup contains the byte offset of the damage, and the row if it is known.
 //! - A verifier holds only the current piece, the header and one row in memory.
 
-use super::dedup::ClientRow;
-use super::hash;
 use super::head::Head;
-use super::policy::PolicyRow;
-use super::records::{
-    Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow, StoredValue, Table,
-    TableRow,
-};
+use super::records::{MembershipRow, Table};
 use super::snapshot::{SnapshotParser, SnapshotReader, SnapshotRefusal, SnapshotRow};
 use super::store::Store;
-use super::tables;
-use super::tokens::TokenRow;
+use super::totals::StreamTotals;
 use super::view::View;
 use crate::api::level::Level;
-use crate::api::{Position, check_key};
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::error::{Fault, Reason};
 use crate::types::{BackupInfo, Revision};
@@ -171,13 +157,13 @@ pub(crate) struct BackupVerifier {
     header: BytesMut,
     origin: Option<BackupOrigin>,
     rows: SnapshotParser,
-    totals: BackupTotals,
+    totals: StreamTotals,
     bytes: u64,
 }
 
 impl BackupVerifier {
     pub(crate) fn new() -> Self {
-        let (header, origin, totals) = (BytesMut::new(), None, BackupTotals::new());
+        let (header, origin, totals) = (BytesMut::new(), None, StreamTotals::new());
         Self { header, origin, rows: SnapshotParser::new(), totals, bytes: 0 }
     }
 
@@ -196,7 +182,7 @@ impl BackupVerifier {
         }
         while let Some(row) = self.rows.next().map_err(|refused| self.refusal(refused))? {
             let row_id = (row.table, row.key.clone());
-            let counted = self.totals.count(&row);
+            let counted = self.totals.count(row.table, &row.key, &row.row);
             counted.map_err(|what| self.refusal(self.rows.damaged(what, Some(row_id))))?;
             visit(&row)?;
         }
@@ -340,188 +326,4 @@ fn foreign(start: &[u8]) -> Fault {
                   `etcdutl snapshot restore`, start etcd on that directory, and make a backup with \
                   `quorate-etcd copy --from URL --to FILE`";
     Fault::from_reason(Reason::BackupDamaged { offset: 0, detail: detail.to_owned() })
-}
-
-/// The sums and counters over all rows so far.
-#[derive(Debug)]
-struct BackupTotals {
-    rows_hash: u128,
-    clients: u64,
-    keys: u64,
-    leases: u64,
-    /// The highest create or modification revision of the current keys.
-    newest: Revision,
-    /// The sum of the hashes of all large values that keys and changes refer to, minus the same sum for all stored
-    /// large values. The result is 0 at the end if the two match.
-    large: u128,
-    /// The sum of the hashes of all (lease, key) pairs in the table `latest` (the current keys), minus the same sum for
-    /// the table `lease_keys`. The result is 0 at the end if the two tables match.
-    attached: u128,
-    first_change: Option<Position>,
-    last_change: Option<Position>,
-    /// Whether the history begins with a restore marker: the row that a restore writes in place of the old history.
-    is_restored: bool,
-    format: Option<Format>,
-    head: Option<Head>,
-    membership: Option<MembershipRow>,
-}
-
-impl BackupTotals {
-    fn new() -> Self {
-        Self {
-            rows_hash: 0,
-            clients: 0,
-            keys: 0,
-            leases: 0,
-            newest: Revision::FIRST,
-            large: 0,
-            attached: 0,
-            first_change: None,
-            last_change: None,
-            is_restored: false,
-            format: None,
-            head: None,
-            membership: None,
-        }
-    }
-
-    /// Adds a row to the sums and counters. The snapshot parser has already checked its checksum and content.
-    fn count(&mut self, row: &SnapshotRow) -> Result<(), &'static str> {
-        const WHAT: &str = "a row of the snapshot is damaged";
-        // Refuse invalid keys. If such a key were restored, every member would fail to apply the key's next change.
-        const KEY: &str = "a row with an invalid key";
-        let SnapshotRow { table, key, row } = row;
-        match table {
-            Table::Latest => {
-                let image = Image::decode(key, row).map_err(|_| WHAT)?;
-                check_key(key).map_err(|_| KEY)?;
-                self.rows_hash = self.rows_hash.wrapping_add(image.hash(key));
-                self.keys += 1;
-                self.newest = self.newest.max(image.create_revision).max(image.modified.revision);
-                self.large = self.large.wrapping_add(of_large(key, &image));
-                if let Some(lease) = image.lease {
-                    let attached = hash::digest(&tables::attachment_key(lease, key));
-                    self.attached = self.attached.wrapping_add(attached);
-                }
-            }
-            Table::Values => {
-                let at = tables::parse_position_key(key).ok_or(WHAT)?;
-                let LargeValue { key, value } = LargeValue::decode(key, row).map_err(|_| WHAT)?;
-                check_key(&key).map_err(|_| KEY)?;
-                self.large = self.large.wrapping_sub(of_value(&key, at, &StoredValue::of(&value)));
-            }
-            Table::Events => self.change(key, row).ok_or(WHAT)?,
-            Table::Leases => {
-                let id = tables::parse_lease_key(key).ok_or(WHAT)?;
-                let lease = LeaseRow::decode(key, row).map_err(|_| WHAT)?;
-                self.rows_hash = self.rows_hash.wrapping_add(lease.hash(id));
-                self.leases += 1;
-            }
-            Table::Attachments => self.attached = self.attached.wrapping_sub(hash::digest(key)),
-            Table::Meta => self.meta(key, row).map_err(|_| WHAT)?,
-            Table::Dedup => {
-                let client = tables::parse_client_key(key).ok_or(WHAT)?;
-                let row = ClientRow::decode(key, row).map_err(|_| WHAT)?;
-                self.rows_hash = self.rows_hash.wrapping_add(row.hash(client));
-                self.clients += 1;
-            }
-            Table::Tombstones | Table::History => {}
-        }
-        Ok(())
-    }
-
-    /// Adds a row of the history. Returns `None` if the row is damaged or does not directly follow the previous change.
-    fn change(&mut self, key: &[u8], row: &[u8]) -> Option<()> {
-        let at = tables::parse_position_key(key)?;
-        let change = KeyChange::decode(key, row).ok()?;
-        let is_restored = self.is_restored && self.last_change == self.first_change;
-        let follows = match self.last_change {
-            None => at.sub == 0,
-            Some(_) if change.is_restore() => false,
-            Some(last) if at.revision == last.revision => {
-                at.sub == last.sub.checked_add(1)? && !is_restored
-            }
-            Some(last) => at == Position::start_of(last.revision.next()),
-        };
-        if !follows {
-            return None;
-        }
-        self.is_restored |= change.is_restore();
-        self.first_change.get_or_insert(at);
-        self.last_change = Some(at);
-        if let Some(prev) = &change.prev {
-            self.large = self.large.wrapping_add(of_large(&change.key, prev));
-        }
-        Some(())
-    }
-
-    fn meta(&mut self, key: &[u8], row: &[u8]) -> Result<(), Fault> {
-        match key {
-            Head::KEY => self.head = Some(Head::decode(key, row)?),
-            MembershipRow::KEY => {
-                let membership = MembershipRow::decode(key, row)?;
-                self.rows_hash = self.rows_hash.wrapping_add(membership.hash());
-                self.membership = Some(membership);
-            }
-            PolicyRow::KEY => {
-                self.rows_hash = self.rows_hash.wrapping_add(PolicyRow::decode(key, row)?.hash());
-            }
-            TokenRow::KEY => {
-                self.rows_hash = self.rows_hash.wrapping_add(TokenRow::decode(key, row)?.hash());
-            }
-            _ => self.format = Some(Format::decode(key, row)?),
-        }
-        Ok(())
-    }
-
-    /// Checks the sums and counters against each other and against the head. Returns the head.
-    fn check(&self) -> Result<Head, &'static str> {
-        let head = self.head.ok_or("the backup has no head")?;
-        self.format.ok_or("the backup has no format")?;
-        let first = match self.is_restored {
-            true => head.compact_revision,
-            false => head.compact_revision.max(Revision::FIRST.next()),
-        };
-        let has_history = match (self.first_change, self.last_change) {
-            (Some(begin), Some(end)) => begin.revision == first && end.revision == head.revision,
-            _ => head.revision == Revision::FIRST,
-        };
-        // No key may have a revision above `head.revision`. New revisions continue from there, and must be higher than
-        // the revisions of all existing keys.
-        let is_present = self.newest <= head.revision;
-        let sums = [head.rows_hash.wrapping_sub(self.rows_hash), self.large, self.attached];
-        if has_history
-            && is_present
-            && head.keys == self.keys
-            && head.clients == self.clients
-            && sums == [0; 3]
-        {
-            return Ok(head);
-        }
-        Err("the rows do not match each other")
-    }
-}
-
-/// The hash of the large value of a key's state, or 0 if the value is inline.
-fn of_large(key: &[u8], image: &Image) -> u128 {
-    match image.value {
-        StoredValue::Large { .. } => of_value(key, image.modified, &image.value),
-        StoredValue::Inline(_) => 0,
-    }
-}
-
-/// Hashes a large value together with its key and `at`, the position in the history of the put that wrote it.
-///
-/// `value` is `Inline` only in a damaged backup whose table of large values contains a short value. No key or change
-/// can refer to such a row, so its hash keeps `BackupTotals::large` from reaching 0 and the backup is refused.
-fn of_value(key: &[u8], at: Position, value: &StoredValue) -> u128 {
-    let digest = match value {
-        StoredValue::Large { digest, .. } => u128::from_be_bytes(*digest),
-        StoredValue::Inline(_) => 0,
-    };
-    let mut bytes = tables::position_key(at).to_vec();
-    (value.len() as u64).write(&mut bytes);
-    digest.write(&mut bytes);
-    bytes.extend_from_slice(key);
-    hash::digest(&bytes)
 }

@@ -52,7 +52,7 @@
 //! | `records`, `tables`, `hash` | the format of the tables |
 //! | `view`, `read`, `page`, `events`, `lease_keys`, `row_cursor` | reads and watches |
 //! | `verify`, `history_size` | checks of a whole state, and the size of its history |
-//! | `snapshot`, `backup`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
+//! | `snapshot`, `backup`, `totals`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
 //! | `generation` | the directories of several states next to each other |
 
 mod apply;
@@ -91,6 +91,7 @@ mod store;
 mod sweep;
 mod tables;
 mod tokens;
+mod totals;
 mod verify;
 mod versioned_map;
 mod view;

@@ -28,19 +28,16 @@ use super::records::{
     COUNT_MAX, Format, Image, KeyChange, MembershipRow, MetaRow, StoredValue, Table, TableRow,
 };
 use super::renumber::renumber_keys;
-use super::snapshot::{LoadError, SnapshotRow, check_sums};
+use super::snapshot::{LoadError, SnapshotRow, check_loaded};
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables};
 use super::tokens::TokenRow;
-use super::verify::VERIFIED_BYTES;
 use crate::api::Position;
 use crate::api::founding::LeaseDeadlines;
 use crate::error::{Fault, Reason};
 use crate::lmdb;
 use crate::types::{BackupInfo, Revision};
 use heed::RwTxn;
-use std::cmp::Reverse;
-use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::path::Path;
 
 /// Loads a backup into a new environment. After an error the directory must be deleted.
@@ -55,9 +52,26 @@ pub(crate) struct Restorer {
     policy: Option<PolicyRow>,
     disables_auth: bool,
     deadlines: LeaseDeadlines,
-    /// The keys in `val` of the current values that have not come yet. A backup of a version before
-    /// 0.3 also has the replaced values.
-    values: BinaryHeap<Reverse<[u8; tables::POSITION_BYTES]>>,
+    values: CurrentValues,
+}
+
+/// The positions of the current values that have not come yet. A backup of a version before 0.3 also
+/// has the replaced values.
+#[derive(Default)]
+struct CurrentValues {
+    positions: Vec<Position>,
+    is_sorted: bool,
+}
+
+impl CurrentValues {
+    /// Whether the value at `position` is current. The values come in ascending order, after all keys.
+    fn take(&mut self, position: Position) -> bool {
+        if !std::mem::replace(&mut self.is_sorted, true) {
+            self.positions.sort_unstable_by(|one, other| other.cmp(one));
+        }
+        // If a value is missing, the verifier refuses the backup at its end.
+        self.positions.pop_if(|next| *next == position).is_some()
+    }
 }
 
 impl std::fmt::Debug for Restorer {
@@ -92,7 +106,7 @@ impl Restorer {
             policy: None,
             disables_auth: false,
             deadlines: LeaseDeadlines::Restart,
-            values: BinaryHeap::new(),
+            values: CurrentValues::default(),
         })
     }
 
@@ -176,9 +190,7 @@ impl Restorer {
         tables.put_meta(&mut txn, &head)?;
         txn.commit().map_err(lmdb::failed(&env))?;
         let store = Store::of(lmdb::DataFile::of(&env)?, env, tables);
-        // The verifier has checked the bytes of the backup. Now check the rows that were written to disk.
-        let checked = check_sums(&store.view()?, store.bytes()? <= VERIFIED_BYTES);
-        checked.map_err(|error| match error {
+        check_loaded(&store.view()?).map_err(|error| match error {
             LoadError::Malformed(_) => {
                 let offset = info.bytes;
                 let detail =
@@ -196,7 +208,7 @@ impl Restorer {
 fn keep(
     txn: &mut RwTxn<'_>,
     tables: Tables,
-    values: &mut BinaryHeap<Reverse<[u8; tables::POSITION_BYTES]>>,
+    values: &mut CurrentValues,
     row: &SnapshotRow,
 ) -> Result<(), Fault> {
     let SnapshotRow { table, key, row } = row;
@@ -205,14 +217,11 @@ fn keep(
         Table::Latest => {
             let image = Image::decode(key, row)?;
             if matches!(image.value, StoredValue::Large { .. }) {
-                values.push(Reverse(tables::position_key(image.modified)));
+                values.positions.push(image.modified);
             }
             true
         }
-        // The values come in ascending order. If one is missing, `finish` refuses the backup.
-        Table::Values => {
-            values.peek_mut().filter(|next| next.0 == key[..]).map(PeekMut::pop).is_some()
-        }
+        Table::Values => tables::parse_position_key(key).is_some_and(|at| values.take(at)),
         Table::Tombstones | Table::Events | Table::History | Table::Dedup | Table::Meta => false,
     };
     if is_kept { tables.append_raw(txn, *table, key, row) } else { Ok(()) }

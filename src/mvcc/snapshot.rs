@@ -15,7 +15,7 @@
 //! this member.
 //!
 //! [`SnapshotLoader`] writes a stream to a new directory and trusts nothing in it. [`SnapshotParser`] checks each row
-//! and the trailer. At the end, the hashes of the rows must add up to the hash in the *head*, the row of the table
+//! and the trailer. At the end, the [hashes of the rows](super::totals) must add up to the hash in the *head*, the row of the table
 //! `meta` that holds the state's counters. Only then does the loader return a [`Store`]. A directory that is not
 //! complete is never opened ([`Generations`](super::Generations)).
 //!
@@ -42,7 +42,8 @@ use super::records::{
 };
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables, check_row};
-use super::verify::{VERIFIED_BYTES, check_count, check_links, check_value_sums};
+use super::totals::StreamTotals;
+use super::verify::{VERIFIED_BYTES, check_count, check_links};
 use super::view::View;
 use crate::api::Position;
 use crate::codec::layout::Layout;
@@ -341,6 +342,7 @@ pub(crate) struct SnapshotLoader {
     env: lmdb::Env,
     tables: Tables,
     stream: SnapshotParser,
+    totals: StreamTotals,
     /// The loader writes a transaction when it has buffered this many bytes of the stream.
     batch_bytes: usize,
 }
@@ -361,7 +363,14 @@ impl SnapshotLoader {
     pub(super) fn new_with(dir: &Path, map_bytes: usize, sync: lmdb::Sync) -> Result<Self, Fault> {
         let env = open_environment(dir, map_bytes, sync)?;
         let (file, tables) = (lmdb::DataFile::of(&env)?, Tables::make(&env)?);
-        Ok(Self { file, env, tables, stream: SnapshotParser::new(), batch_bytes: LOAD_BYTES })
+        Ok(Self {
+            file,
+            env,
+            tables,
+            stream: SnapshotParser::new(),
+            totals: StreamTotals::new(),
+            batch_bytes: LOAD_BYTES,
+        })
     }
 
     /// Makes the loader commit after about `bytes` bytes. With smaller transactions, other users of the disk wait less.
@@ -390,13 +399,14 @@ impl SnapshotLoader {
     fn try_finish(mut self) -> Result<Store, LoadError> {
         self.load()?;
         self.stream.finish()?;
-        let Self { file, env, tables, .. } = self;
+        let Self { file, env, tables, totals, .. } = self;
         let store = Store::of(file, env, tables);
         let view = match store.view() {
             Ok(view) => view,
             Err(_) => return Err(LoadError::Malformed("the snapshot has no head")),
         };
-        check_sums(&view, store.bytes()? <= VERIFIED_BYTES)?;
+        totals.check().map_err(|_| MISMATCH)?;
+        check_loaded(&view)?;
         drop(view);
         store.force_sync()?;
         Ok(store)
@@ -406,6 +416,7 @@ impl SnapshotLoader {
     pub(super) fn load(&mut self) -> Result<(), LoadError> {
         let mut txn = self.env.write_txn().map_err(Fault::from)?;
         while let Some(row) = self.stream.next()? {
+            self.totals.count(row.table, &row.key, &row.row).map_err(LoadError::Malformed)?;
             self.tables.append_raw(&mut txn, row.table, &row.key, &row.row)?;
         }
         txn.commit().map_err(lmdb::failed(&self.env))?;
@@ -422,21 +433,17 @@ fn of_draft(error: LoadError) -> LoadError {
     }
 }
 
-/// Checks a newly loaded state, so that damaged data does not spread between members. The hashes of the rows must add
-/// up to the hash in the head. The index rows, which have no checksum, must match the rows that they refer to.
+const MISMATCH: LoadError =
+    LoadError::Malformed("the rows of the snapshot do not match each other");
+
+/// Checks what the [`StreamTotals`] of a newly loaded state cannot show: the index rows, which have no checksum, must
+/// match the rows that they refer to.
 ///
-/// If `is_small` is set, runs the more thorough `View::verify` instead. A node runs `View::verify` on a small state
-/// each time it starts, so a weaker check here could accept a state that makes the next start fail.
-pub(super) fn check_sums(view: &View, is_small: bool) -> Result<(), LoadError> {
-    const WHAT: &str = "the rows of the snapshot do not match each other";
-    let wrong = |_| LoadError::Malformed(WHAT);
-    if is_small {
-        return view.verify().map_err(wrong);
-    }
-    check_links(view).map_err(wrong)?;
-    check_value_sums(view).map_err(wrong)?;
-    let hash = view.recompute_hash().map_err(wrong)?;
-    if hash == view.hash() { Ok(()) } else { Err(LoadError::Malformed(WHAT)) }
+/// A small state gets the more thorough `View::verify` instead. A node runs that on a small state each time it starts,
+/// so a weaker check here could accept a state that makes the next start fail.
+pub(super) fn check_loaded(view: &View) -> Result<(), LoadError> {
+    let is_small = view.store().bytes()? <= VERIFIED_BYTES;
+    if is_small { view.verify() } else { check_links(view) }.map_err(|_| MISMATCH)
 }
 
 /// Splits a stream into checked rows.

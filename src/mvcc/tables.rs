@@ -481,7 +481,7 @@ pub(super) fn check_row(table: Table, key: &[u8], row: &[u8]) -> Result<(), Faul
         Table::Tombstones => Tombstone::decode(key, row).map(|_| ()),
         Table::Values => {
             legal(parse_position_key(key).is_some())?;
-            LargeValue::decode(key, row).map(|_| ())
+            legal(LargeValue::peek(content(table, key, row)?).is_some())
         }
         Table::Events => {
             legal(parse_position_key(key).is_some())?;

@@ -39,8 +39,8 @@ use super::head::Head;
 use super::policy::PolicyRow;
 use super::read::Reader;
 use super::records::{
-    FIRST_SEQUENCE, Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow,
-    StoredValue, Table, TableRow, Tombstone, next_sequence,
+    FIRST_SEQUENCE, Format, Image, KeyChange, LeaseRow, MembershipRow, MetaRow, StoredValue, Table,
+    TableRow, Tombstone, next_sequence,
 };
 use super::tables::{self, check_row};
 use super::tokens::TokenRow;
@@ -55,9 +55,6 @@ use std::ops::Bound;
 /// too long.
 pub(crate) const VERIFIED_BYTES: u64 = 32 << 20;
 
-/// The tables whose rows are part of the hash. The other tables contain the history and indexes.
-const HASHED: [Table; 4] = [Table::Latest, Table::Leases, Table::Dedup, Table::Meta];
-
 /// The progress of a scan of all rows.
 #[derive(Debug)]
 pub(crate) struct FullScan<V> {
@@ -69,19 +66,17 @@ pub(crate) struct FullScan<V> {
     rows: u64,
     /// A copy of the state's counters, in which the scan recomputes `rows_hash`, `keys` and `clients` from the rows.
     sum: Head,
-    /// Whether the scan also checks the large value of each key.
-    reads_values: bool,
 }
 
 impl<V: Borrow<View>> FullScan<V> {
     /// Starts a scan of all tables.
     pub(crate) fn new(view: V) -> Self {
-        Self { reads_values: true, ..Self::of(view, &Table::ALL) }
+        Self::of(view, &Table::ALL)
     }
 
     fn of(view: V, tables: &'static [Table]) -> Self {
         let sum = Head { rows_hash: 0, keys: 0, clients: 0, ..*view.borrow().head() };
-        Self { view, tables, last: None, rows: 0, sum, reads_values: false }
+        Self { view, tables, last: None, rows: 0, sum }
     }
 
     /// The view that is scanned.
@@ -125,9 +120,8 @@ impl<V: Borrow<View>> FullScan<V> {
         let state = self.view.borrow().reader();
         let start = self.last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let (mut bytes, mut last) = (0, None);
-        let reads_values = self.reads_values && table == Table::Latest;
         // The values of neighbouring keys are far apart, so read-ahead would fetch the wrong pages.
-        let _scan = (!reads_values).then(|| state.read_ahead.for_scan());
+        let _scan = (table != Table::Latest).then(|| state.read_ahead.for_scan());
         for row in state.tables.range(state.txn, table, start, Bound::Unbounded)? {
             let (key, row) = row?;
             // Keys must ascend. A damaged page that points to earlier rows would otherwise cause an endless loop.
@@ -139,11 +133,7 @@ impl<V: Borrow<View>> FullScan<V> {
                 return Err(table.missing(key));
             }
             let row = state.deferred.current(table, key, row);
-            add(&mut self.sum, table, key, row)?;
-            bytes += key.len() + row.len();
-            if reads_values {
-                bytes += check_digest(&state, key, &Image::decode(key, row)?)?;
-            }
+            bytes += key.len() + row.len() + add(&mut self.sum, &state, table, key, row)?;
             self.rows += 1;
             last = Some(key);
             if bytes >= bytes_max {
@@ -169,12 +159,22 @@ pub(super) fn check_count(state: &Reader<'_>, table: Table, found: u64) -> Resul
     Err(Fault::damaged(format!("table {name} has {found} rows, and should have {all}")))
 }
 
-/// Adds a row to the hash and the counters in `sum`, if its table is part of the hash.
-fn add(sum: &mut Head, table: Table, key: &[u8], row: &[u8]) -> Result<(), Fault> {
+/// Adds a row to the hash and the counters in `sum`, if its table is part of the hash. If the row refers to a value in
+/// the table `val`, checks this value and returns its size. Otherwise returns 0.
+fn add(
+    sum: &mut Head,
+    state: &Reader<'_>,
+    table: Table,
+    key: &[u8],
+    row: &[u8],
+) -> Result<usize, Fault> {
     match table {
         Table::Latest => {
-            sum.add(Image::decode(key, row)?.hash(key));
+            let image = Image::decode(key, row)?;
+            let value = check_digest(state, key, &image)?;
+            sum.add(image.hash(key));
             sum.keys += 1;
+            return Ok(value);
         }
         Table::Leases => {
             let id = tables::parse_lease_key(key).ok_or_else(|| table.corrupt(key))?;
@@ -197,11 +197,11 @@ fn add(sum: &mut Head, table: Table, key: &[u8], row: &[u8]) -> Result<(), Fault
         | Table::History
         | Table::Attachments => {}
     }
-    Ok(())
+    Ok(0)
 }
 
 /// Checks the value of a key against the digest in `image`. Returns the size of the value, or 0 if it is stored inline.
-fn check_digest(state: &Reader<'_>, key: &[u8], image: &Image) -> Result<usize, Fault> {
+pub(super) fn check_digest(state: &Reader<'_>, key: &[u8], image: &Image) -> Result<usize, Fault> {
     let value = state.value(key, image)?;
     if StoredValue::of(&value) == image.value {
         return Ok(if matches!(image.value, StoredValue::Large { .. }) { value.len() } else { 0 });
@@ -210,9 +210,11 @@ fn check_digest(state: &Reader<'_>, key: &[u8], image: &Image) -> Result<usize, 
 }
 
 impl View {
-    /// Computes the hash of the state again from its rows, which have the digests of the large
-    /// values. The view must contain only flushed data.
+    /// Computes the hash of the state again from all rows. The view must contain only flushed data.
+    #[cfg(test)]
     pub(crate) fn recompute_hash(&self) -> Result<u128, Fault> {
+        // The other tables contain the history and indexes, which are not part of the hash.
+        const HASHED: [Table; 4] = [Table::Latest, Table::Leases, Table::Dedup, Table::Meta];
         let mut scan = FullScan::of(self, &HASHED);
         while scan.scan_rows(usize::MAX)? > 0 {}
         Ok(scan.hash())
@@ -240,41 +242,6 @@ pub(super) fn check_links(view: &View) -> Result<(), Fault> {
     let state = view.reader();
     check_leases(&state)?;
     check_events(&state)
-}
-
-/// Checks that `val` has exactly the values that the keys and the history refer to. The state must
-/// have no compacted rows, as after a snapshot or a restore.
-///
-/// Compares two sums of hashes, so that each table is read in order. A lookup for each value would
-/// wait for the disk each time if the state is larger than the memory.
-pub(super) fn check_value_sums(view: &View) -> Result<(), Fault> {
-    let state = view.reader();
-    let term = |position: &[u8], key: &[u8], value: &StoredValue| match value {
-        StoredValue::Inline(_) => 0,
-        StoredValue::Large { length, digest } => hash::of_row(0, |bytes| {
-            for part in [position, &length.to_be_bytes(), digest, key] {
-                bytes.extend_from_slice(part);
-            }
-        }),
-    };
-    let mut difference = 0u128;
-    let mut refer = |key: &[u8], image: &Image| {
-        let position = tables::position_key(image.modified);
-        difference = difference.wrapping_add(term(&position, key, &image.value));
-    };
-    state
-        .each(Table::Latest, |key, row| Image::decode(key, row).map(|image| refer(key, &image)))?;
-    state.each(Table::Events, |position, row| {
-        let KeyChange { key, prev, .. } = KeyChange::decode(position, row)?;
-        prev.iter().for_each(|image| refer(&key, image));
-        Ok(())
-    })?;
-    state.each(Table::Values, |position, row| {
-        let LargeValue { key, value } = LargeValue::decode(position, row)?;
-        difference = difference.wrapping_sub(term(position, &key, &StoredValue::of(&value)));
-        Ok(())
-    })?;
-    ensure(difference == 0, || Fault::damaged("table val: the values are not those of the keys"))
 }
 
 impl Reader<'_> {

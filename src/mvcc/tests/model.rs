@@ -554,7 +554,6 @@ impl Pair {
         let loaded = store.view().unwrap();
         assert_eq!(loaded.hash(), hash);
         assert_eq!(loaded.recompute_hash().unwrap(), hash);
-        crate::mvcc::snapshot::check_sums(&loaded, false).unwrap();
         self.check_state(&loaded);
     }
 

@@ -1,9 +1,11 @@
 //! Tests for snapshots: loading a snapshot reproduces the original state, and the loader refuses a damaged snapshot.
 
-use super::kit::{Lab, MAP_BYTES, body, cursor, show_changes, single};
+use super::kit::{Lab, MAP_BYTES, body, cursor, rows, show_changes, single};
 use crate::api::Command;
 use crate::lmdb::Sync;
+use crate::mvcc::records::{LargeValue, Table, TableRow};
 use crate::mvcc::snapshot::{ANOTHER_VERSION, LoadError, SnapshotLoader, SnapshotReader};
+use crate::mvcc::totals::StreamTotals;
 use crate::mvcc::{EntryBody, Store, View};
 use crate::types::{LeaseId, Op, Revision};
 use bytes::Bytes;
@@ -190,6 +192,32 @@ fn a_snapshot_with_reordered_repeated_or_missing_chunks_is_refused() {
         let mut missing = chunks.clone();
         missing.remove(at);
         assert!(load_in_new_directory(&missing).is_err(), "missing at {at}");
+    }
+}
+
+#[test]
+fn the_totals_of_a_stream_show_a_missing_key_a_missing_value_and_a_wrong_value() {
+    let (_dir, store) = copy(lab().view(), 4096);
+    let all = rows(&store);
+    let is_accepted = |rows: &[(Table, Vec<u8>, Vec<u8>)]| {
+        let mut totals = StreamTotals::new();
+        rows.iter().for_each(|(table, key, row)| totals.count(*table, key, row).unwrap());
+        totals.check().is_ok()
+    };
+    assert!(is_accepted(&all));
+    for (index, (table, key, row)) in all.iter().enumerate() {
+        let mut changed = all.clone();
+        if *table == Table::Values {
+            let right = LargeValue::decode(key, row).unwrap();
+            let wrong =
+                LargeValue { value: right.value.iter().map(|byte| !byte).collect(), ..right };
+            changed[index].2 = wrong.with_encoded(key, <[u8]>::to_vec);
+            assert!(!is_accepted(&changed), "with another {}", key.escape_ascii());
+        }
+        if [Table::Latest, Table::Values].contains(table) {
+            changed.remove(index);
+            assert!(!is_accepted(&changed), "without {}", key.escape_ascii());
+        }
     }
 }
 

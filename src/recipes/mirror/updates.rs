@@ -111,14 +111,21 @@ impl<T: DeserializeOwned + Send + Sync + 'static> MirrorWriter<T> {
             bytes += self.state.borrow().snapshot.len() * ENTRY_BYTES;
         }
         if bytes <= QUICK_BYTES_MAX {
-            self.publish(batch);
+            self.publish(&batch);
             return Ok(());
         }
         let writer = Arc::clone(self);
-        self.map.parts().0.run_blocking(move || writer.publish(batch)).await
+        let publish = move || {
+            writer.publish(&batch);
+            // If this thread freed a page, glibc would reuse its pieces for entries, which then split
+            // the room for the next page: a mirror would take 40 % more memory. But freeing a whole
+            // range would hold the runtime for too long.
+            (bytes <= 2 * BATCH_BYTES_MAX).then_some(batch)
+        };
+        self.map.parts().0.run_blocking(publish).await.map(drop)
     }
 
-    fn publish(&self, batch: Vec<RangeUpdate>) {
+    fn publish(&self, batch: &[RangeUpdate]) {
         let mut snapshot = self.state.borrow().snapshot.clone();
         let before = snapshot.generation;
         for update in batch {
@@ -135,8 +142,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> MirrorWriter<T> {
                     snapshot.revision = snapshot.revision.max(changes.revision);
                 }
                 RangeUpdate::Reread(entries, revision) => {
-                    self.replace(&mut snapshot, &entries);
-                    snapshot.revision = revision;
+                    self.replace(&mut snapshot, entries);
+                    snapshot.revision = *revision;
                 }
             }
         }

@@ -41,15 +41,20 @@ pub(super) struct MemberReport {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct LockCounts {
     pub(super) taken: u64,
-    /// Of the waits that began after the member was first ready.
     pub(super) longest_wait: Duration,
     /// Why the locking has failed, such as the end of the session.
     pub(super) failure: Option<String>,
 }
 
+impl LockCounts {
+    fn note(&mut self, wait: Duration) {
+        self.taken += 1;
+        self.longest_wait = self.longest_wait.max(wait);
+    }
+}
+
 #[derive(Default)]
 struct Locker {
-    is_ready: AtomicBool,
     is_retired: AtomicBool,
     counts: Mutex<LockCounts>,
 }
@@ -59,17 +64,12 @@ impl Locker {
         self.counts.lock().expect("no holder panics")
     }
 
-    /// Begins while the member is still behind, which must not hold up the others.
     async fn lock_again(&self, client: Client) -> Result<quorate::Session> {
         let session = client.session(TTL).await?;
         while !self.is_retired.load(Ordering::Relaxed) {
-            let (began, is_counted) = (Instant::now(), self.is_ready.load(Ordering::Relaxed));
+            let began = Instant::now();
             let lock = session.lock("payment").await?;
-            if is_counted {
-                let mut counts = self.counts();
-                counts.taken += 1;
-                counts.longest_wait = counts.longest_wait.max(began.elapsed());
-            }
+            self.counts().note(began.elapsed());
             lock.release().await?;
             sleep(Duration::from_millis(50)).await;
         }
@@ -90,13 +90,12 @@ pub(crate) async fn serve() -> Result {
                     false => builder.form(members).await?,
                 };
                 let node = node.get_or_init(|| started);
+                node.ready().await?;
                 let (own, client) = (Arc::clone(&locker), node.client());
                 locking.borrow_mut().spawn(async move {
                     let ended = own.lock_again(client).await;
                     ended.inspect_err(|error| own.counts().failure = Some(error.to_string())).ok()
                 });
-                node.ready().await?;
-                locker.is_ready.store(true, Ordering::Relaxed);
             }
             MemberOrder::Report => {}
             MemberOrder::Retire => {

@@ -1,6 +1,8 @@
 //! Tests of members that have not applied all committed entries.
 
+use super::reports::is_alone;
 use super::*;
+use crate::logging::tests::process_log;
 use std::sync::mpsc;
 use tokio::time::sleep;
 
@@ -109,5 +111,37 @@ async fn the_log_is_kept_for_an_absent_member_while_it_is_smaller_than_the_state
         until("it catches up", || group.node(absent).status().revision >= last).await;
         assert_eq!(std::fs::read(&current).unwrap() != before, needs_snapshot);
     }
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_warns_if_its_log_does_not_outlast_a_snapshot() {
+    if !is_alone("backlogs::the_leader_warns_if_its_log_does_not_outlast_a_snapshot") {
+        return;
+    }
+    let records = process_log();
+    let slow_snapshots = |_, mut builder: NodeBuilder| {
+        builder.0.code.retention.bytes = 1 << 20;
+        builder.heartbeat(HEARTBEAT).keep_revisions(1).snapshot_every(40).snapshot_rate(1 << 20)
+    };
+    let mut group = Group::start_with(3, slow_snapshots).await;
+    let (client, absent) = (group.node(group.leader().await).client(), group.follower());
+    group.stop(absent).await;
+    // A snapshot of these takes three seconds.
+    for number in 0..100 {
+        client.put(format!("k{number}"), vec![7; 30 << 10]).await.unwrap();
+    }
+    group.restart(absent).await;
+    let warnings = || records.containing(&["needs another snapshot", "`snapshot_rate`"]);
+    let write = async {
+        while warnings().is_empty() {
+            client.put("busy", vec![7; 30 << 10]).await.unwrap();
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(LONG, write).await.expect("there is no warning");
+    let last = client.put("busy", "").await.unwrap();
+    until("it catches up without the writes", || group.node(absent).status().revision >= last)
+        .await;
     group.shutdown().await;
 }

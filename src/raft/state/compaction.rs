@@ -118,7 +118,7 @@ async fn is_worth_waiting(state: &State) -> bool {
     }
     let before = state.progress().revision;
     sleep(Duration::from_secs(1)).await;
-    state.progress().revision.get() - before.get() >= BUSY_REVISIONS
+    state.progress().revision.get().saturating_sub(before.get()) >= BUSY_REVISIONS
 }
 
 impl State {

@@ -18,7 +18,7 @@ pub(super) const PLOTS: [(&str, Plot); 6] = [
     ("two primaries", Run::two_primaries),
     ("a replaced group returns", Run::returning_group),
     ("a watcher misses a claim", Run::blind_waiter),
-    ("two primaries", Run::two_primaries),
+    ("a majority returns on the old primary", Run::returning_majority),
     ("a standby that lacks nothing", Run::synchronous_standby),
 ];
 
@@ -120,6 +120,28 @@ impl Run {
             self.store().on_old_primary.remove(&host);
             self.wait(0, 35);
         }
+    }
+
+    /// Two of three voters are down while the third moves to the new primary, and founds a recovered
+    /// group there. They then restart on the old primary, whose record still names their group.
+    fn returning_majority(&mut self) {
+        self.begin_timeline();
+        self.fleet.learners = 4;
+        let mut away = self.found(3);
+        self.await_voters();
+        self.wait(6, 10);
+        let standby = self.lagging_standby();
+        self.dice.shuffle(&mut away);
+        let moved = away.split_off(2);
+        let dirs =
+            Vec::from_iter(away.iter().map(|host| (*host, self.fleet.take_directory(*host))));
+        self.store().promote(standby, &away);
+        self.replace_in_place(&moved);
+        self.wait(35, 75);
+        dirs.into_iter().for_each(|(host, dir)| self.fleet.start(host, dir));
+        self.wait(10, 35);
+        self.store().on_old_primary.clear();
+        self.wait(0, 35);
     }
 
     /// An outage of any length precedes the promotion. No write is lost.

@@ -103,7 +103,7 @@ pub struct DefragmentTuning {
     /// How many bytes of the copy are written and synced at once. The chunks are small because a sync of the Raft log,
     /// which every write needs, may have to wait for one chunk.
     pub piece_bytes: usize,
-    /// The rate at which rows are copied. The rate is low, because defragmentation is not urgent.
+    /// The rate at which rows are copied, unless writes would overtake the copy. It is low, because defragmentation is not urgent.
     pub bytes_per_second: NonZeroU64,
     /// How many bytes of memory the recorded flushes may take in total. Beyond that, the copy is aborted.
     pub tail_bytes: usize,

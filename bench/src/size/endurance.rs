@@ -42,8 +42,8 @@ pub(crate) struct Options {
     /// The size of the values together. Below 256, a file is too small to be defragmented.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(256..=4608))]
     mib: u64,
-    /// The time of the steady writes. A run of under 45 minutes compacts the history by a call.
-    #[arg(long, default_value_t = 5)]
+    /// The time of the steady writes. A run of under 45 minutes compacts the history by calls.
+    #[arg(long, default_value_t = 10)]
     minutes: u64,
     /// The memory limit of each member, including its page cache.
     #[arg(long, default_value_t = 512)]
@@ -222,16 +222,16 @@ async fn maintain(hosts: &mut [Host], writers: &Writers, dir: &Path, minutes: u6
     }
     note(&format!("{deleted} keys were deleted"), step);
 
-    if minutes < UNAIDED_MINUTES_MIN {
-        client.compact(client.txn().await?.revision).await?;
-    }
     let has_shrunk =
         |(now, before): (&MemberReport, &MemberReport)| now.file_bytes < before.file_bytes / 3 * 2;
     while !reports(hosts).await?.iter().zip(&full).all(has_shrunk) {
         if began.elapsed() > run + PATIENCE {
             return Err("a member has not defragmented its file".into());
         }
-        sleep(Duration::from_secs(1)).await;
+        if minutes < UNAIDED_MINUTES_MIN {
+            client.compact(client.txn().await?.revision).await?;
+        }
+        sleep(Duration::from_secs(5)).await;
     }
     let [before, after] = [&full, &reports(hosts).await?].map(|all| all[0].file_bytes >> 20);
     note(&format!("the files have shrunk, the first from {before} to {after} MiB,"), step);

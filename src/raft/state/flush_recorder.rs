@@ -97,6 +97,12 @@ impl FlushRecorder {
         look(&mut self.tail.lock().ignore_poison())
     }
 
+    /// The part of their room that the recorded flushes take.
+    pub(super) fn filled_part(&self) -> f64 {
+        let part = |tail: &RecordedFlushes| tail.bytes as f64 / tail.bytes_max as f64;
+        self.with_tail(|tail| tail.as_ref().map_or(0.0, part))
+    }
+
     /// Records a flush if its tables are being copied. The flush thread calls this after each flush.
     pub(super) fn note(&self, flush: Box<Flush>) {
         // Flushes that are not recorded are dropped outside of the lock, because freeing them takes time.

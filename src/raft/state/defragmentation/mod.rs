@@ -36,8 +36,8 @@
 //! - The copy has no entry that the log lacks after a crash: each flush waits until the log has its entries on the
 //!   disk.
 //! - If replacing `CURRENT` fails, it may name either file, and the member stops.
-//! - Recorded flushes take at most [`DefragmentTuning::tail_bytes`]. If the group writes faster than the rows are
-//!   copied, the member aborts the defragmentation instead of delaying writes.
+//! - Recorded flushes take at most [`DefragmentTuning::tail_bytes`]. The copy speeds up as they grow. If they still
+//!   reach that size, the member aborts the defragmentation instead of delaying writes.
 
 use super::State;
 use super::draft::{Draft, DraftDirectory, Loaded};
@@ -376,7 +376,8 @@ impl State {
     ) -> Result<Loaded, DefragmentError> {
         let DefragmentTuning { piece_bytes, bytes_per_second, .. } = limits.tuning;
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
-        self.check_disk_space(limits, bytes.saturating_sub(free))?;
+        let used = bytes.saturating_sub(free);
+        self.check_disk_space(limits, used)?;
         let dir = DraftDirectory { path: self.generations.draft(), _receiving: None };
         // The directories of states are numbered in ascending order, and a state can only replace one with a lower
         // number. So check for an incoming snapshot only now that the copy's directory has its number. A snapshot that
@@ -392,6 +393,7 @@ impl State {
         };
         let mut copying = on_blocking_thread(begin).await?;
         let rate_limiter = RateLimiter::new(bytes_per_second);
+        let mut copied = 0;
         for piece in 1.. {
             let state = Arc::clone(self);
             let (next, length) =
@@ -400,7 +402,12 @@ impl State {
             if length == 0 {
                 break;
             }
-            rate_limiter.after(length).await;
+            copied += length as u64;
+            // At the low rate, a copy of 4 GiB would be overtaken by writes of 0.5 MiB a second. So
+            // it pauses only while the recorded flushes, at their pace, would fill half of their room.
+            if self.flush_recorder.filled_part() * 2.0 <= copied as f64 / used as f64 {
+                rate_limiter.after(length).await;
+            }
             let is_enough = || match piece % SPACE_CHECK_PIECES {
                 0 => self.check_disk_space(limits, 0),
                 _ => Ok(()),

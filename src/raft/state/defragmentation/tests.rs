@@ -250,6 +250,23 @@ async fn defragmentation_is_abandoned_if_too_much_is_written_meanwhile() {
 }
 
 #[tokio::test]
+async fn a_copy_that_writes_would_overtake_at_its_rate_does_not_pause() {
+    let (dir, state) = with_free_pages().await;
+    let (view, recording) = state.begin_recording(1 << 20).await.unwrap();
+    let mut next = 2000;
+    while state.flush_recorder.filled_part() < 0.6 {
+        apply_and_flush(&state, next..next + 1).await;
+        next += 1;
+    }
+    let tuning = DefragmentTuning { bytes_per_second: NonZeroU64::MIN, ..FAST.tuning };
+    let (source, slow) = (view.store(), DefragmentLimits::new(tuning));
+    let copy = tokio::time::timeout(LONG, state.copy(view, &source, &slow)).await.unwrap();
+    state.switch(&mut Some(copy.unwrap()), source).await.unwrap();
+    drop(recording);
+    check(dir.path(), state, next).await;
+}
+
+#[tokio::test]
 async fn a_full_disk_aborts_the_defragmentation_but_does_not_stop_the_member() {
     let (dir, state) = with_free_pages().await;
     // A file that cannot grow fails like a full disk, in the middle of a transaction.

@@ -342,7 +342,7 @@ pub(crate) struct SnapshotLoader {
     env: lmdb::Env,
     tables: Tables,
     stream: SnapshotParser,
-    totals: StreamTotals,
+    totals: Box<StreamTotals>,
     /// The loader writes a transaction when it has buffered this many bytes of the stream.
     batch_bytes: usize,
 }
@@ -368,7 +368,7 @@ impl SnapshotLoader {
             env,
             tables,
             stream: SnapshotParser::new(),
-            totals: StreamTotals::new(),
+            totals: Box::new(StreamTotals::new()),
             batch_bytes: LOAD_BYTES,
         })
     }

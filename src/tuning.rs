@@ -66,6 +66,8 @@ pub struct Tuning {
 
     /// The size of the chunks in which the Raft leader sends a snapshot.
     pub snapshot_chunk_bytes: usize,
+    /// How many bytes of committed entries are read from the log at once, to be applied.
+    pub apply_bytes: usize,
     /// The pause after a receiver has refused a snapshot, and after a transfer was aborted.
     pub snapshot_retry_pause: Duration,
     /// A member drops a backup whose client has not asked for a chunk for this long.
@@ -180,6 +182,7 @@ impl Tuning {
         watch_quiet_time: Duration::from_millis(100),
         watch_range_bytes_max: 128 << 20,
         snapshot_chunk_bytes: 512 << 10,
+        apply_bytes: 8 << 20,
         snapshot_retry_pause: Duration::from_secs(10),
         backup_idle: Duration::from_secs(30),
         disk_recovered_after: Duration::from_secs(10),
@@ -246,6 +249,7 @@ impl Tuning {
         cache_indexed_bytes: 16 << 10,
         deferral: DeferralTuning::SMALL,
         compaction_rows_min: 2,
+        apply_bytes: 200,
         long_lease_ttl: Duration::from_millis(1500),
         client_idle: Duration::from_secs(30),
         direct_write_calls: 3,

@@ -3,7 +3,9 @@
 use super::writer::LogJob;
 use super::{LogStore, READ_BYTES_MAX, STAGED_BYTES_MAX, io_error};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
-use crate::raft::{Entry, LogId, Types, Vote, trace_entry};
+use crate::raft::{Entry, EntryPayload, LogId, Types, Vote, trace_entry};
+use crate::tuning::tuning;
+use futures::{Stream, StreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use std::fmt::Debug;
 use std::io;
@@ -25,6 +27,13 @@ fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (start, end)
 }
 
+fn without_command(entry: Entry) -> Entry {
+    match entry.payload {
+        EntryPayload::Normal(_) => Entry::new(entry.log_id, EntryPayload::Blank),
+        EntryPayload::Blank | EntryPayload::Membership(_) => entry,
+    }
+}
+
 impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
@@ -36,6 +45,34 @@ impl RaftLogReader<Types> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start, end, READ_BYTES_MAX).map_err(io_error)
+    }
+
+    /// openraft reads all committed entries that wait to be applied with this, and holds them in
+    /// memory together. On a member that is behind, that can be the whole log. So beyond
+    /// `apply_bytes`, each command is replaced by a blank entry with its id, and the state machine
+    /// reads the command when its turn has come.
+    async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + Send>(
+        &mut self,
+        range: R,
+    ) -> impl Stream<Item = io::Result<Entry>> + Send {
+        let (start, end) = half_open(&range);
+        let read = async {
+            let mut entries = self.read(start, end, tuning().apply_bytes)?;
+            while let Some(last) = entries.last().filter(|last| last.log_id.index + 1 < end) {
+                let further = self.read(last.log_id.index + 1, end, READ_BYTES_MAX)?;
+                if further.is_empty() {
+                    break;
+                }
+                entries.extend(further.into_iter().map(without_command));
+                // A read of a gigabyte must not hold up the heartbeats.
+                tokio::task::yield_now().await;
+            }
+            Ok(entries)
+        };
+        match read.await {
+            Ok(entries) => stream::iter(entries).map(Ok).left_stream(),
+            Err(fault) => stream::iter([Err(io_error(fault))]).right_stream(),
+        }
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -10,6 +10,8 @@
 //! openraft. `apply` does not wait for this member's disk, which may lag: a committed entry is already on the disks of
 //! a majority. The state applies entries in memory, and a later *flush* writes the changes into its tables.
 //!
+//! Of a long backlog, openraft passes only the log ids, and `apply` reads the commands from the log piece by piece.
+//!
 //! Invariants
 //! - The state is durable at an index only after the log, including any truncation, is durable up to that index.
 //!   Otherwise a loss of power could leave a state that its log contradicts. So a flush waits for the log
@@ -30,6 +32,7 @@ use crate::raft::state::draft::Loaded;
 use crate::raft::state::{Responder, State};
 use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, Types};
 use crate::telemetry::trace::PortableSpan;
+use crate::tuning::tuning;
 use crate::util::poison::IgnorePoison;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, TryStreamExt};
@@ -37,9 +40,11 @@ use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::{
-    EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
+    EntryResponder, RaftLogReader, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
 };
+use std::collections::VecDeque;
 use std::io;
+use std::mem::take;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -151,6 +156,22 @@ impl StateMachine {
         bytes <= self.state.used() && self.followers.reach_before_purge(self.submitted.unwrap_or(0))
     }
 
+    /// Returns `entry` as the log has it. A blank entry may stand for a command that the log's
+    /// `entries_stream` has left out. `stored` keeps the entries that were read with an earlier one.
+    async fn complete(&mut self, entry: Entry, stored: &mut VecDeque<Entry>) -> io::Result<Entry> {
+        if let Some(known) = stored.pop_front_if(|known| known.log_id == entry.log_id) {
+            return Ok(known);
+        }
+        let (EntryPayload::Blank, Some(log)) = (&entry.payload, &mut self.log) else {
+            return Ok(entry);
+        };
+        let index = entry.log_id.index;
+        *stored = log.limited_get_log_entries(index, u64::MAX).await?.into();
+        let found = stored.pop_front_if(|found| found.log_id == entry.log_id);
+        let lacks = || Fault::assertion(format!("the log lacks the committed entry {index}"));
+        found.ok_or_else(|| self.stop(lacks()))
+    }
+
     async fn submit(
         &mut self,
         entries: Vec<mvcc::CommittedEntry>,
@@ -160,7 +181,6 @@ impl StateMachine {
         let Some(last) = entries.last().map(|last| last.position.index) else { return Ok(()) };
         failpoint(Failpoint::ApplyCalled);
         self.check_gapless(&entries)?;
-        self.state.note_committed(last);
         self.state.submit(entries, responders, bytes).await?;
         self.state.end_when_applied(spans);
         failpoint(Failpoint::ApplyQueued);
@@ -256,19 +276,30 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let length = committed.size_hint().0;
-        let (mut entries, mut responders) = (Vec::with_capacity(length), Vec::new());
-        let (mut bytes, mut spans) = (0, Vec::new());
+        let (mut entries, mut responders) = (Vec::new(), Vec::new());
+        let (mut bytes, mut spans, mut stored) = (0, Vec::new(), VecDeque::new());
         let span = |parent, index: u64| tracing::debug_span!(parent: parent, "apply", index);
-        while let Some((entry, responder)) = committed.try_next().await? {
+        let mut next = committed.try_next().await?;
+        if let Some((first, _)) = &next {
+            self.state.note_committed(first.log_id.index + committed.size_hint().0 as u64);
+        }
+        while let Some((entry, responder)) = next {
+            let entry = self.complete(entry, &mut stored).await?;
             if let Some(responder) = responder {
                 responders.push((entry.log_id.index, responder));
             }
             bytes += entry_bytes(&entry);
             spans.extend(crate::raft::trace_entry(&entry, span));
             entries.push(plain(&entry));
+            next = committed.try_next().await?;
+            // `submit` waits while the queue is full, so the rest stays in the log meanwhile.
+            if next.is_none() || bytes >= tuning().apply_bytes {
+                let sizes = (take(&mut bytes), take(&mut spans));
+                let submitted = self.submit(take(&mut entries), take(&mut responders), sizes).await;
+                submitted.map_err(|fault| self.stop(fault))?;
+            }
         }
-        self.submit(entries, responders, (bytes, spans)).await.map_err(|fault| self.stop(fault))
+        Ok(())
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
@@ -416,6 +447,33 @@ mod tests {
         apply(&mut machine, vec![put(0)]).await.unwrap();
         assert!(apply(&mut machine, vec![put(2)]).await.is_err());
         assert_eq!(machine.state.view().unwrap().applied().map(|at| at.index), Some(0));
+    }
+
+    #[tokio::test]
+    async fn a_long_backlog_is_applied_whole_although_only_its_start_is_read_into_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(dir.path());
+        let large = |index: u64| {
+            let put = Op::put(format!("k{index}"), vec![index as u8; 300 << 10]);
+            let payload = match index % 10 {
+                0 => EntryPayload::Blank,
+                _ => {
+                    EntryPayload::Normal(Proposal::from(Command::Txn(TxnOp::single(put.0))).into())
+                }
+            };
+            Entry::new(log_id(LogPosition { term: 1, node: 1, index }), payload)
+        };
+        log.append((0..101).map(large), IOFlushed::noop()).await.unwrap();
+        let backlog: Vec<Entry> = log.entries_stream(0..100).await.try_collect().await.unwrap();
+        assert!(backlog.iter().map(entry_bytes).sum::<usize>() < tuning().apply_bytes + (1 << 20));
+        apply(&mut machine, backlog).await.unwrap();
+
+        let other = tempfile::tempdir().unwrap();
+        let whole = State::open(other.path(), 64 << 20).unwrap();
+        whole.apply_for_test(&Vec::from_iter((0..100).map(|index| plain(&large(index)))));
+        let view = machine.state.view().unwrap();
+        assert_eq!((view.keys(), view.hash()), (90, whole.view().unwrap().hash()));
+        assert_eq!(view.applied().map(|at| at.index), Some(99));
     }
 
     /// A follower will need the entries that follow its snapshot. But a log above its size limit is purged anyway.

@@ -84,7 +84,7 @@ async fn after_a_compaction_an_existing_entry_that_has_changed_comes_only_as_its
 }
 
 #[tokio::test]
-async fn existing_values_that_together_exceed_an_answer_all_come() {
+async fn large_existing_values_after_small_ones_come_a_few_at_a_time() {
     let (_dir, node, client, _) = filled().await;
     for number in 0..20 {
         client.put(format!("m/large/{number}"), vec![number; 1_000_000]).await.unwrap();
@@ -95,6 +95,10 @@ async fn existing_values_that_together_exceed_an_answer_all_come() {
         let changes = watch.recv().await.unwrap();
         if let [Event::Put { kv, .. }] = &changes.events[..] {
             assert!(kv.key == format!("large/{large}") && kv.value == vec![large; 1_000_000]);
+            if large == 0 {
+                let fetched = watch.progress().await.unwrap().get() - changes.revision.get();
+                assert!(fetched < 13, "{fetched} MB are in memory");
+            }
             large += 1;
         }
     }

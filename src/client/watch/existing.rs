@@ -184,23 +184,32 @@ impl ValueFetcher {
         self.keys.writes.get(self.next).map(|(revision, _)| *revision)
     }
 
+    /// Raises `end`, a number of writes above 0, so that no revision is split there.
+    fn end_of_revision(&self, end: usize) -> usize {
+        let writes = &self.keys.writes;
+        let (last, _) = writes[end.min(writes.len()) - 1];
+        writes.partition_point(|(revision, _)| *revision <= last)
+    }
+
     /// Reads the entries of the next whole revisions. Waits through an outage.
     async fn fetch_revisions(mut self) -> Result<(Self, Vec<KeyValue>)> {
-        let writes = &self.keys.writes;
-        let (last, _) = writes[(self.next + self.part_keys).min(writes.len()) - 1];
-        let end = writes.partition_point(|(revision, _)| *revision <= last);
-        let (mut entries, mut pauses) = (Vec::new(), Backoff::outage());
+        let mut end = self.end_of_revision(self.next + self.part_keys);
+        let (mut entries, mut bytes, mut pauses) = (Vec::new(), 0, Backoff::outage());
         while self.next < end {
             let part_end = end.min(self.next + self.part_keys);
             match self.fetch(&self.keys.writes[self.next..part_end]).await {
                 Ok(part) => {
-                    if part_end - self.next == self.part_keys
-                        && bytes_of(&part) < KEPT_BYTES_MAX / 2
-                    {
+                    let part_bytes = bytes_of(&part);
+                    if part_end - self.next == self.part_keys && part_bytes < KEPT_BYTES_MAX / 2 {
                         self.part_keys = PART_KEYS_MAX.min(self.part_keys * 2);
                     }
                     entries.extend(part);
+                    bytes += part_bytes;
                     self.next = part_end;
+                    // These values are larger than the earlier ones, which have set `end`.
+                    if bytes >= KEPT_BYTES_MAX {
+                        end = self.end_of_revision(self.next);
+                    }
                 }
                 Err(error) if matches!(error.reason(), Reason::ResultTooLarge { .. }) => {
                     self.part_keys = self.part_keys.div_ceil(2);

@@ -293,8 +293,8 @@ impl Watch {
     ///
     /// Without this call, the position of a watch on a quiet range can lag for many seconds. The call takes one round
     /// trip, and advances all watches of the client. The result is the member's current revision, unless a watch is
-    /// still catching up with history or existing entries, or this watch's buffer is full. In that case receive the changes, and call
-    /// again. A watch that begins at a future revision returns the revision before its start.
+    /// still catching up with history or existing entries, or this watch's buffer is full. In that case receive the
+    /// changes, and call again. A watch that begins at a future revision returns the revision before its start.
     ///
     /// The future does not borrow the watch, so that the application can receive changes meanwhile.
     ///

@@ -148,12 +148,6 @@ fn changes_in(
     changes.collect()
 }
 
-/// The position of the large value that a change has replaced.
-fn replaced_value(change: &KeyChange) -> Option<Position> {
-    let prev = change.prev.as_ref()?;
-    matches!(prev.value, StoredValue::Large { .. }).then_some(prev.modified)
-}
-
 /// Deletes the rows of a change, except for its value.
 fn delete_change(
     txn: &mut RwTxn<'_>,
@@ -217,7 +211,7 @@ impl Store {
         if dead.is_empty() && end < kept {
             self.write_deferred()?;
         } else if is_all || head.level < Level::DEFERRED_WRITES {
-            self.delete_rows(&dead, dead.iter().filter_map(|(_, change)| replaced_value(change)))?;
+            self.delete_rows(&dead, dead.iter().filter_map(|(_, change)| change.replaced_value()))?;
         } else {
             *sweep = Sweep::Listing { next: start, end, values: Vec::new() };
         }
@@ -232,7 +226,7 @@ impl Store {
     ) -> Result<Sweep, Fault> {
         let rows_max = rows_max.saturating_mul(READ_FACTOR);
         let dead = changes_in(self, range.clone(), rows_max)?;
-        values.extend(dead.iter().filter_map(|(_, change)| replaced_value(change)));
+        values.extend(dead.iter().filter_map(|(_, change)| change.replaced_value()));
         let after = |(at, _): &(Position, KeyChange)| Position { sub: at.sub + 1, ..*at };
         let next = dead.last().map_or(range.end, after);
         if dead.len() == rows_max && values.len() < SWEPT_VALUES_MAX {

@@ -52,7 +52,7 @@
 //! | `records`, `tables`, `hash` | the format of the tables |
 //! | `view`, `read`, `page`, `events`, `lease_keys`, `row_cursor` | reads and watches |
 //! | `verify`, `history_size` | checks of a whole state, and the size of its history |
-//! | `snapshot`, `backup`, `totals`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
+//! | `snapshot`, `dead_values`, `backup`, `totals`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
 //! | `generation` | the directories of several states next to each other |
 
 mod apply;
@@ -60,6 +60,7 @@ mod auth;
 mod backup;
 mod batch;
 mod compact;
+mod dead_values;
 mod dedup;
 mod deferred;
 mod events;

@@ -15,9 +15,9 @@
 //! this member.
 //!
 //! [`SnapshotLoader`] writes a stream to a new directory and trusts nothing in it. [`SnapshotParser`] checks each row
-//! and the trailer. At the end, the [hashes of the rows](super::totals) must add up to the hash in the *head*, the row of the table
-//! `meta` that holds the state's counters. Only then does the loader return a [`Store`]. A directory that is not
-//! complete is never opened ([`Generations`](super::Generations)).
+//! and the trailer. At the end, the [hashes of the rows](super::totals) must add up to the hash in the *head*, the row
+//! of the table `meta` that holds the state's counters. Only then does the loader return a [`Store`]. A directory that
+//! is not complete is never opened ([`Generations`](super::Generations)).
 //!
 //! ```text
 //! bytes in pieces of any size ──▶ SnapshotParser::push ──▶ next ──▶ row ──▶ row ──▶ … ──▶ finish
@@ -35,10 +35,12 @@
 //!   than the previous one.
 //! - Once the parser has returned an error (a *refusal*), all later calls fail too.
 
+use super::dead_values::DeadValues;
 use super::dedup::ClientRow;
 use super::head::Head;
+use super::read::Reader;
 use super::records::{
-    DeferredSince, Image, KeyChange, LargeValue, MetaRow, StoredValue, Table, TableRow, Tombstone,
+    DeferredSince, Image, KeyChange, MetaRow, StoredValue, Table, TableRow, Tombstone,
 };
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables, check_row};
@@ -49,7 +51,7 @@ use crate::api::Position;
 use crate::codec::layout::Layout;
 use crate::error::{Fault, Reason};
 use crate::lmdb;
-use crate::types::{Revision, limits};
+use crate::types::limits;
 use bytes::{Buf, Bytes, BytesMut};
 use std::ops::Bound;
 use std::path::Path;
@@ -74,6 +76,7 @@ pub(crate) struct SnapshotReader {
     /// The part of the stream to encode next, after the bytes that are buffered in `ready`.
     next: Next,
     ready: EncodedRows,
+    dead_values: DeadValues,
     /// Set for a stream without history.
     reduced: Option<ReducedState>,
 }
@@ -131,7 +134,8 @@ impl SnapshotReader {
         let mut bytes = BytesMut::from(&MAGIC[..]);
         bytes.extend_from_slice(&[VERSION]);
         let ready = EncodedRows { rows: 0, sum: crc32c::crc32c(&bytes), bytes };
-        Self { view, next: Next::Rows(0, Bound::Unbounded, 0), ready, reduced: None }
+        let (next, dead_values) = (Next::Rows(0, Bound::Unbounded, 0), DeadValues::new());
+        Self { view, next, ready, dead_values, reduced: None }
     }
 
     /// Like [`new`](Self::new), for a stream in which no deleted or replaced value appears. It has
@@ -190,7 +194,7 @@ impl SnapshotReader {
         bytes_max: usize,
     ) -> Result<Next, Fault> {
         let Some(table) = Table::ALL.get(index).copied() else { return Ok(Next::Trailer) };
-        let Self { view, ready, reduced, .. } = self;
+        let Self { view, ready, dead_values, reduced, .. } = self;
         if let (Some(ReducedState { values, .. }), Table::Values) = (&mut *reduced, table) {
             values.sort_unstable_by(|one, other| other.cmp(one));
             return Ok(Next::Values(index, std::mem::take(values)));
@@ -212,7 +216,7 @@ impl SnapshotReader {
             seen += 1;
             let is_needed = match (&mut *reduced, table) {
                 (_, Table::Meta) if key == DeferredSince::KEY => false,
-                (None, _) => is_needed(view, table, key, row)?,
+                (None, _) => is_needed(&state, dead_values, table, key, row)?,
                 (Some(ReducedState { values, .. }), Table::Latest) => {
                     let image = Image::decode(key, row)?;
                     if matches!(image.value, StoredValue::Large { .. }) {
@@ -249,8 +253,14 @@ impl SnapshotReader {
 }
 
 /// Whether a row belongs in the snapshot. Returns false for a compacted row that this member has not deleted yet.
-fn is_needed(view: &View, table: Table, key: &[u8], row: &[u8]) -> Result<bool, Fault> {
-    let kept = view.compact_revision();
+fn is_needed(
+    state: &Reader<'_>,
+    dead_values: &mut DeadValues,
+    table: Table,
+    key: &[u8],
+    row: &[u8],
+) -> Result<bool, Fault> {
+    let kept = state.compact_revision;
     match table {
         Table::Events => {
             let at = tables::parse_position_key(key).ok_or_else(|| table.corrupt(key))?;
@@ -262,16 +272,7 @@ fn is_needed(view: &View, table: Table, key: &[u8], row: &[u8]) -> Result<bool, 
         }
         Table::Values => {
             let at = tables::parse_position_key(key).ok_or_else(|| table.corrupt(key))?;
-            let Some(before) = kept.get().checked_sub(1).filter(|_| at.revision < kept) else {
-                // The put of this value is not compacted, so the value is needed: it is current, or a later change in
-                // the history refers to it.
-                return Ok(true);
-            };
-            // The put of this value is compacted. The value is needed only if the key still had it just before the
-            // compact revision: then it is either current, or the previous value of a change that is not compacted.
-            let value = LargeValue::decode(key, row)?;
-            let image = view.reader().image_at(&value.key, Revision::from(before))?;
-            Ok(image.is_some_and(|image| image.modified == at))
+            Ok(at.revision >= kept || !dead_values.contains(state, at)?)
         }
         Table::Tombstones => Ok(Tombstone::decode(key, row)?.at.revision >= kept),
         Table::Latest | Table::Leases | Table::Attachments | Table::Dedup | Table::Meta => Ok(true),

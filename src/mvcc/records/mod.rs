@@ -345,6 +345,12 @@ impl KeyChange {
         self.prev.as_ref().map(|prev| prev.modified).or(self.deleted_at)
     }
 
+    /// The position of the large value that this change has replaced.
+    pub(super) fn replaced_value(&self) -> Option<Position> {
+        let prev = self.prev.as_ref()?;
+        matches!(prev.value, StoredValue::Large { .. }).then_some(prev.modified)
+    }
+
     /// Reads only the key of a change, and whether the change is a put, so that a watch can skip most rows without
     /// decoding them. The marker of a restored state has an empty key.
     pub(super) fn peek(content: &[u8]) -> Option<(&[u8], bool)> {
@@ -429,7 +435,7 @@ impl TableRow for Tombstone {
 }
 
 /// A value that is too long to be stored inline in its `Image`. The row also contains the user key that the value was
-/// put under. The snapshot reader uses this key to find out whether the value is still needed after a compaction.
+/// put under, so that a read notices a value of another key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LargeValue {
     pub(super) key: Bytes,

@@ -215,7 +215,7 @@ fn keep(
     let is_kept = match table {
         Table::Leases | Table::Attachments => true,
         Table::Latest => {
-            let image = Image::decode(key, row)?;
+            let image = Image::decode_checked(key, row)?;
             if matches!(image.value, StoredValue::Large { .. }) {
                 values.positions.push(image.modified);
             }

@@ -38,14 +38,13 @@
 use super::dead_values::DeadValues;
 use super::dedup::ClientRow;
 use super::head::Head;
-use super::read::Reader;
 use super::records::{
     DeferredSince, Image, KeyChange, MetaRow, StoredValue, Table, TableRow, Tombstone,
 };
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables, check_row};
 use super::totals::StreamTotals;
-use super::verify::{VERIFIED_BYTES, check_count, check_links};
+use super::verify::{VERIFIED_BYTES, check_count, check_leases_exist};
 use super::view::View;
 use crate::api::Position;
 use crate::codec::layout::Layout;
@@ -216,7 +215,7 @@ impl SnapshotReader {
             seen += 1;
             let is_needed = match (&mut *reduced, table) {
                 (_, Table::Meta) if key == DeferredSince::KEY => false,
-                (None, _) => is_needed(&state, dead_values, table, key, row)?,
+                (None, _) => is_needed(view, dead_values, table, key, row)?,
                 (Some(ReducedState { values, .. }), Table::Latest) => {
                     let image = Image::decode(key, row)?;
                     if matches!(image.value, StoredValue::Large { .. }) {
@@ -254,13 +253,13 @@ impl SnapshotReader {
 
 /// Whether a row belongs in the snapshot. Returns false for a compacted row that this member has not deleted yet.
 fn is_needed(
-    state: &Reader<'_>,
+    view: &View,
     dead_values: &mut DeadValues,
     table: Table,
     key: &[u8],
     row: &[u8],
 ) -> Result<bool, Fault> {
-    let kept = state.compact_revision;
+    let kept = view.compact_revision();
     match table {
         Table::Events => {
             let at = tables::parse_position_key(key).ok_or_else(|| table.corrupt(key))?;
@@ -272,7 +271,7 @@ fn is_needed(
         }
         Table::Values => {
             let at = tables::parse_position_key(key).ok_or_else(|| table.corrupt(key))?;
-            Ok(at.revision >= kept || !dead_values.contains(state, at)?)
+            Ok(at.revision >= kept || !dead_values.contains(&view.reader(), at)?)
         }
         Table::Tombstones => Ok(Tombstone::decode(key, row)?.at.revision >= kept),
         Table::Latest | Table::Leases | Table::Attachments | Table::Dedup | Table::Meta => Ok(true),
@@ -406,7 +405,9 @@ impl SnapshotLoader {
             Ok(view) => view,
             Err(_) => return Err(LoadError::Malformed("the snapshot has no head")),
         };
-        totals.check().map_err(|_| MISMATCH)?;
+        if totals.check().is_err() || !totals.is_history_indexed() {
+            return Err(MISMATCH);
+        }
         check_loaded(&view)?;
         drop(view);
         store.force_sync()?;
@@ -437,14 +438,13 @@ fn of_draft(error: LoadError) -> LoadError {
 const MISMATCH: LoadError =
     LoadError::Malformed("the rows of the snapshot do not match each other");
 
-/// Checks what the [`StreamTotals`] of a newly loaded state cannot show: the index rows, which have no checksum, must
-/// match the rows that they refer to.
+/// Checks what the [`StreamTotals`] of a newly loaded state cannot show: each lease that has keys must exist.
 ///
 /// A small state gets the more thorough `View::verify` instead. A node runs that on a small state each time it starts,
 /// so a weaker check here could accept a state that makes the next start fail.
 pub(super) fn check_loaded(view: &View) -> Result<(), LoadError> {
     let is_small = view.store().bytes()? <= VERIFIED_BYTES;
-    if is_small { view.verify() } else { check_links(view) }.map_err(|_| MISMATCH)
+    if is_small { view.verify() } else { check_leases_exist(&view.reader()) }.map_err(|_| MISMATCH)
 }
 
 /// Splits a stream into checked rows.
@@ -490,7 +490,7 @@ pub(super) enum SnapshotRefusal {
 /// One parsed element of the stream: the header, a row, or the trailer.
 enum Piece {
     Header,
-    Row(SnapshotRow),
+    Row { table: Table, key_length: usize },
     Trailer { rows: u64, sum: u32 },
 }
 
@@ -552,19 +552,24 @@ impl SnapshotParser {
 
     fn try_next(&mut self) -> Result<Option<SnapshotRow>, SnapshotRefusal> {
         while let Some((piece, length)) = self.next_piece()? {
+            let bytes = self.pushed.split_to(length).freeze();
             let row = match piece {
                 Piece::Header => {
                     self.progress = Progress::Rows(None);
                     None
                 }
-                Piece::Row(row) => {
+                Piece::Row { table, key_length } => {
+                    let key_end = ROW_HEADER_BYTES + key_length;
+                    let (key, row) =
+                        (bytes.slice(ROW_HEADER_BYTES..key_end), bytes.slice(key_end + 4..));
+                    let row = SnapshotRow { table, key, row };
                     self.check(&row)?;
                     self.progress = Progress::Rows(Some((row.table, row.key.clone())));
                     self.rows += 1;
                     Some(row)
                 }
                 Piece::Trailer { rows, sum } => {
-                    let before = &self.pushed[..length - size_of::<u32>()];
+                    let before = &bytes[..length - size_of::<u32>()];
                     if rows != self.rows || sum != crc32c::crc32c_append(self.sum, before) {
                         return Err(self.damaged("the checksum of the snapshot is wrong", None));
                     }
@@ -572,8 +577,7 @@ impl SnapshotParser {
                     None
                 }
             };
-            self.sum = crc32c::crc32c_append(self.sum, &self.pushed[..length]);
-            self.pushed.advance(length);
+            self.sum = crc32c::crc32c_append(self.sum, &bytes);
             self.offset += length as u64;
             if row.is_some() {
                 return Ok(row);
@@ -644,14 +648,12 @@ fn row(pushed: &[u8]) -> Result<Option<(Piece, usize)>, &'static str> {
     if key_length == 0 || key_length > tables::TABLE_KEY_BYTES_MAX {
         return Err("a row with an impossible key");
     }
-    let Some((key, rest)) = rest.split_at_checked(key_length) else { return Ok(None) };
+    let Some(rest) = rest.get(key_length..) else { return Ok(None) };
     let Some((length, rest)) = rest.split_first_chunk::<4>() else { return Ok(None) };
     let row_length = u32::from_be_bytes(*length) as usize;
     if row_length > ROW_BYTES_MAX {
         return Err("a row that is too long");
     }
-    let Some(row) = rest.get(..row_length) else { return Ok(None) };
-    let (key, row) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(row));
     let length = ROW_HEADER_BYTES + key_length + 4 + row_length;
-    Ok(Some((Piece::Row(SnapshotRow { table, key, row }), length)))
+    Ok((rest.len() >= row_length).then_some((Piece::Row { table, key_length }, length)))
 }

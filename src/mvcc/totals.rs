@@ -1,7 +1,8 @@
 //! Checks that the rows of a snapshot or a backup match each other, while they pass by:
 //! - the hashes of the rows add up to the hash in the *head*, the row with the counters of the state;
 //! - each *large value* (a value with a row of its own) belongs to one current key or one change in the history;
-//! - the leases that the keys name agree with the table `lease_keys`, which lists the keys of each lease.
+//! - the leases that the keys name agree with the table `lease_keys`, which lists the keys of each lease;
+//! - the index `kidx` has exactly the changes whose `sequence` is 0.
 //!
 //! Each reference between two tables adds a hash to a sum on one side, and subtracts it on the other. So the check needs
 //! no memory and no lookup, which would wait for the disk each time if the state is larger than the memory.
@@ -20,6 +21,7 @@ use crate::api::{Position, check_key};
 use crate::codec::layout::Layout;
 use crate::error::Fault;
 use crate::types::Revision;
+use bytes::Bytes;
 
 /// The sums and counters over all rows so far.
 #[derive(Debug)]
@@ -36,6 +38,8 @@ pub(super) struct StreamTotals {
     /// The sum of the hashes of all (lease, key) pairs in the table `latest` (the current keys), minus the same sum for
     /// the table `lease_keys`. The result is 0 at the end if the two tables match.
     attached: u128,
+    /// The like sum for the changes that belong into `kidx`, minus that for its rows.
+    indexed: u128,
     first_change: Option<Position>,
     last_change: Option<Position>,
     /// Whether the history begins with a restore marker: the row that a restore writes in place of the old history.
@@ -55,6 +59,7 @@ impl StreamTotals {
             newest: Revision::FIRST,
             large: 0,
             attached: 0,
+            indexed: 0,
             first_change: None,
             last_change: None,
             is_restored: false,
@@ -69,14 +74,14 @@ impl StreamTotals {
         &mut self,
         table: Table,
         key: &[u8],
-        row: &[u8],
+        row: &Bytes,
     ) -> Result<(), &'static str> {
         const WHAT: &str = "a row of the snapshot is damaged";
         // Refuse invalid keys. If such a key were restored, every member would fail to apply the key's next change.
         const KEY: &str = "a row with an invalid key";
         match table {
             Table::Latest => {
-                let image = Image::decode(key, row).map_err(|_| WHAT)?;
+                let image = Image::decode_checked(key, row).map_err(|_| WHAT)?;
                 check_key(key).map_err(|_| KEY)?;
                 self.rows_hash = self.rows_hash.wrapping_add(image.hash(key));
                 self.keys += 1;
@@ -89,7 +94,8 @@ impl StreamTotals {
             }
             Table::Values => {
                 let at = tables::parse_position_key(key).ok_or(WHAT)?;
-                let LargeValue { key, value } = LargeValue::decode(key, row).map_err(|_| WHAT)?;
+                let LargeValue { key, value } =
+                    LargeValue::decode_checked(key, row).map_err(|_| WHAT)?;
                 check_key(&key).map_err(|_| KEY)?;
                 self.large = self.large.wrapping_sub(of_value(&key, at, &StoredValue::of(&value)));
             }
@@ -108,15 +114,16 @@ impl StreamTotals {
                 self.rows_hash = self.rows_hash.wrapping_add(row.hash(client));
                 self.clients += 1;
             }
-            Table::Tombstones | Table::History => {}
+            Table::History => self.indexed = self.indexed.wrapping_sub(hash::digest(key)),
+            Table::Tombstones => {}
         }
         Ok(())
     }
 
     /// Adds a row of the history. Returns `None` if the row is damaged or does not directly follow the previous change.
-    fn change(&mut self, key: &[u8], row: &[u8]) -> Option<()> {
+    fn change(&mut self, key: &[u8], row: &Bytes) -> Option<()> {
         let at = tables::parse_position_key(key)?;
-        let change = KeyChange::decode(key, row).ok()?;
+        let change = KeyChange::decode_checked(key, row).ok()?;
         let is_restored = self.is_restored && self.last_change == self.first_change;
         let follows = match self.last_change {
             None => at.sub == 0,
@@ -132,6 +139,10 @@ impl StreamTotals {
         self.is_restored |= change.is_restore();
         self.first_change.get_or_insert(at);
         self.last_change = Some(at);
+        if change.sequence == 0 {
+            let indexed = hash::digest(&tables::history_key(&change.key, at));
+            self.indexed = self.indexed.wrapping_add(indexed);
+        }
         if let Some(prev) = &change.prev {
             self.large = self.large.wrapping_add(of_large(&change.key, prev));
         }
@@ -155,6 +166,11 @@ impl StreamTotals {
             _ => self.format = Some(Format::decode(key, row)?),
         }
         Ok(())
+    }
+
+    /// Whether `kidx` matches the history. A restore drops both, and does not ask.
+    pub(super) fn is_history_indexed(&self) -> bool {
+        self.indexed == 0
     }
 
     /// Checks the sums and counters against each other and against the head. Returns the head.

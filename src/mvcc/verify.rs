@@ -230,18 +230,12 @@ impl View {
         ensure(format == Format::of(self.head().level), || {
             Fault::damaged("the format of the state is not that of the group's level")
         })?;
-        check_links(self)?;
+        check_attachments(&state)?;
+        check_leases_exist(&state)?;
+        check_events(&state)?;
         check_chains(&state)?;
         check_values(&state)
     }
-}
-
-/// Checks the index tables `lease_keys` and `kidx` against the tables that they index. Their rows have only a key, and
-/// no checksum that would reveal damage.
-pub(super) fn check_links(view: &View) -> Result<(), Fault> {
-    let state = view.reader();
-    check_leases(&state)?;
-    check_events(&state)
 }
 
 impl Reader<'_> {
@@ -265,16 +259,12 @@ fn ensure(is_right: bool, fault: impl FnOnce() -> Fault) -> Result<(), Fault> {
 }
 
 /// Checks that `latest` and `lease_keys` contain the same pairs of leases and keys.
-fn check_leases(state: &Reader<'_>) -> Result<(), Fault> {
+fn check_attachments(state: &Reader<'_>) -> Result<(), Fault> {
     state.each(Table::Latest, |key, row| {
         let Some(lease) = Image::decode(key, row)?.lease else { return Ok(()) };
         let row_key = tables::attachment_key(lease, key);
         let attached = state.tables.raw(state.txn, Table::Attachments, &row_key)?;
-        attached.ok_or_else(|| Table::Attachments.missing(&row_key))?;
-        state
-            .lease(lease)?
-            .map(|_| ())
-            .ok_or_else(|| Table::Leases.missing(&tables::lease_key(lease)))
+        ensure(attached.is_some(), || Table::Attachments.missing(&row_key))
     })?;
     state.each(Table::Attachments, |row_key, _| {
         let pair = tables::parse_attachment_key(row_key);
@@ -283,6 +273,15 @@ fn check_leases(state: &Reader<'_>) -> Result<(), Fault> {
             Some(image) if image.lease == Some(lease) => Ok(()),
             _ => Err(Table::Attachments.corrupt(row_key)),
         }
+    })
+}
+
+/// Checks that each lease in `lease_keys` exists. Both tables have the same order.
+pub(super) fn check_leases_exist(state: &Reader<'_>) -> Result<(), Fault> {
+    state.each(Table::Attachments, |row_key, _| {
+        let pair = tables::parse_attachment_key(row_key);
+        let (lease, _) = pair.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
+        ensure(state.lease(lease)?.is_some(), || Table::Leases.missing(&tables::lease_key(lease)))
     })
 }
 

@@ -214,7 +214,7 @@ impl ValueFetcher {
                 Err(error) if matches!(error.reason(), Reason::ResultTooLarge { .. }) => {
                     self.part_keys = self.part_keys.div_ceil(2);
                 }
-                // The entries that nobody has changed since are still the same. The watch reports
+                // The entries that were not changed since are still the same. The watch reports
                 // the changes of the others, or ends with `Compacted` if it has missed one.
                 Err(error) if error.kind() == ErrorKind::Compacted && self.at.is_some() => {
                     self.at = None;

@@ -176,6 +176,13 @@ pub(super) trait TableRow: Layout {
         Self::decode_content(key, content(Self::TABLE, key, row)?)
     }
 
+    /// Decodes a row that has passed [`check_row`](super::tables::check_row), without copying it.
+    fn decode_checked(key: &[u8], row: &Bytes) -> Result<Self, Fault> {
+        let content = row.get(1..row.len().saturating_sub(size_of::<u32>()));
+        let record = content.and_then(|content| Self::from_bytes(row.slice_ref(content)).ok());
+        record.ok_or_else(|| Self::TABLE.corrupt(key))
+    }
+
     /// Decodes the content of a row whose checksum was checked.
     fn decode_content(key: &[u8], content: &[u8]) -> Result<Self, Fault> {
         let record = Self::from_bytes(Bytes::copy_from_slice(content));

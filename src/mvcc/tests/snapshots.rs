@@ -98,6 +98,24 @@ fn a_snapshot_is_the_same_before_and_after_compacted_rows_are_deleted() {
 }
 
 #[test]
+fn a_snapshot_has_no_dead_value_in_whatever_order_the_values_were_replaced() {
+    let mut lab = Lab::new();
+    for step in [1, 7, 19, 11] {
+        for number in
+            (0..30).map(|number| number * step % 30).filter(|number| number % 5 != step % 5)
+        {
+            lab.run(Op::put(format!("k{number}"), vec![step as u8; 100])).unwrap();
+        }
+    }
+    lab.apply(Command::Compact(Revision::from(80))).unwrap();
+    let before = stream(lab.view(), 4096);
+    while !lab.store().compact_step(3).unwrap() {
+        assert!(stream(lab.view(), 4096) == before);
+    }
+    assert!(stream(lab.view(), 4096) == before);
+}
+
+#[test]
 fn a_loaded_store_continues_from_the_log_position_of_the_snapshot() {
     let mut lab = lab();
     let (_dir, store) = copy(lab.view(), 4096);
@@ -196,13 +214,18 @@ fn a_snapshot_with_reordered_repeated_or_missing_chunks_is_refused() {
 }
 
 #[test]
-fn the_totals_of_a_stream_show_a_missing_key_a_missing_value_and_a_wrong_value() {
-    let (_dir, store) = copy(lab().view(), 4096);
+fn the_totals_of_a_stream_show_a_missing_row_and_a_wrong_value() {
+    let mut lab = lab();
+    (0..64).for_each(|_| drop(lab.run(Op::put("indexed", "")).unwrap()));
+    let (_dir, store) = copy(lab.view(), 4096);
     let all = rows(&store);
+    assert!(all.iter().any(|(table, ..)| *table == Table::History));
     let is_accepted = |rows: &[(Table, Vec<u8>, Vec<u8>)]| {
         let mut totals = StreamTotals::new();
-        rows.iter().for_each(|(table, key, row)| totals.count(*table, key, row).unwrap());
-        totals.check().is_ok()
+        for (table, key, row) in rows {
+            totals.count(*table, key, &row.clone().into()).unwrap();
+        }
+        totals.check().is_ok() && totals.is_history_indexed()
     };
     assert!(is_accepted(&all));
     for (index, (table, key, row)) in all.iter().enumerate() {
@@ -214,7 +237,7 @@ fn the_totals_of_a_stream_show_a_missing_key_a_missing_value_and_a_wrong_value()
             changed[index].2 = wrong.with_encoded(key, <[u8]>::to_vec);
             assert!(!is_accepted(&changed), "with another {}", key.escape_ascii());
         }
-        if [Table::Latest, Table::Values].contains(table) {
+        if [Table::Latest, Table::Values, Table::History, Table::Attachments].contains(table) {
             changed.remove(index);
             assert!(!is_accepted(&changed), "without {}", key.escape_ascii());
         }

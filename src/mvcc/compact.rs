@@ -129,45 +129,58 @@ fn first_kept(head: &Head) -> Position {
     Position::start_of(first_kept)
 }
 
-/// Up to `rows_max` of the first changes in a range of the history.
-fn changes_in(
-    store: &Store,
-    range: Range<Position>,
-    rows_max: usize,
-) -> Result<Vec<(Position, KeyChange)>, Fault> {
-    let [start, end] = [range.start, range.end].map(tables::position_key);
-    let (txn, tables) = (store.writers_txn()?, store.tables);
-    let rows = tables.range(&txn, Table::Events, Bound::Included(&start), Bound::Excluded(&end))?;
-    let mut count_row = store.read_ahead().row_counter();
-    let changes = rows.take(rows_max).map(|row| {
-        count_row();
-        let (key, row) = row?;
-        let at = tables::parse_position_key(key).ok_or_else(|| Table::Events.corrupt(key))?;
-        Ok((at, KeyChange::decode(key, row)?))
-    });
-    changes.collect()
+/// Consecutive changes of the history, reduced to what their deletion needs.
+struct DeadChanges {
+    count: usize,
+    /// The position after the last change.
+    end: Position,
+    /// The large values that the changes have replaced.
+    values: Vec<Position>,
+    /// The few changes that have a row in `kidx`, or may have one in `gone`.
+    with_more_rows: Vec<(Position, KeyChange)>,
 }
 
-/// Deletes the rows of a change, except for its value.
-fn delete_change(
-    txn: &mut RwTxn<'_>,
-    tables: Tables,
-    at: Position,
-    change: &KeyChange,
-) -> Result<(), Fault> {
-    tables.remove(txn, Table::Events, &tables::position_key(at))?;
-    if change.is_restore() {
-        return Ok(());
+impl DeadChanges {
+    /// Reads up to `rows_max` of the first changes in a range of the history.
+    fn read(store: &Store, range: Range<Position>, rows_max: usize) -> Result<Self, Fault> {
+        let mut dead =
+            Self { count: 0, end: range.end, values: Vec::new(), with_more_rows: Vec::new() };
+        let [start, end] = [range.start, range.end].map(tables::position_key);
+        let (start, end) = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
+        let (txn, mut count_row) = (store.writers_txn()?, store.read_ahead().row_counter());
+        for row in store.tables.range(&txn, Table::Events, start, end)?.take(rows_max) {
+            count_row();
+            let (key, row) = row?;
+            let at = tables::parse_position_key(key).ok_or_else(|| Table::Events.corrupt(key))?;
+            let change = KeyChange::decode(key, row)?;
+            dead.count += 1;
+            dead.end = Position { sub: at.sub + 1, ..at };
+            dead.values.extend(change.replaced_value());
+            if !change.is_restore() && (change.sequence == 0 || change.new.is_none()) {
+                dead.with_more_rows.push((at, change));
+            }
+        }
+        Ok(dead)
     }
-    if change.sequence == 0 {
-        tables.remove(txn, Table::History, &tables::history_key(&change.key, at))?;
+
+    /// Deletes the changes, which must be the first ones of the history. Leaves their values.
+    fn delete(&self, txn: &mut RwTxn<'_>, tables: Tables) -> Result<(), Fault> {
+        let end = tables::position_key(self.end);
+        if tables.remove_below(txn, Table::Events, &end)? != self.count {
+            return Err(Table::Events.corrupt(&end));
+        }
+        for (at, KeyChange { key, new, sequence, .. }) in &self.with_more_rows {
+            if *sequence == 0 {
+                tables.remove(txn, Table::History, &tables::history_key(key, *at))?;
+            }
+            if new.is_none()
+                && tables.find::<Tombstone>(txn, key)?.is_some_and(|tombstone| tombstone.at == *at)
+            {
+                tables.remove(txn, Table::Tombstones, key)?;
+            }
+        }
+        Ok(())
     }
-    if change.new.is_none()
-        && tables.find::<Tombstone>(txn, &change.key)?.is_some_and(|tombstone| tombstone.at == at)
-    {
-        tables.remove(txn, Table::Tombstones, &change.key)?;
-    }
-    Ok(())
 }
 
 impl Store {
@@ -183,7 +196,7 @@ impl Store {
             }
             Sweep::Values { end, mut values } => {
                 let step = values.split_off(values.len().saturating_sub(rows_max));
-                self.delete_rows(&[], step.into_iter().rev())?;
+                self.delete_rows(None, step.iter().rev())?;
                 if values.is_empty() {
                     Sweep::Changes { end }
                 } else {
@@ -192,9 +205,9 @@ impl Store {
             }
             Sweep::Changes { end } => {
                 let all = Position::start_of(0.into())..end;
-                let dead = changes_in(self, all, rows_max)?;
-                self.delete_rows(&dead, std::iter::empty())?;
-                if dead.len() < rows_max { Sweep::Idle } else { Sweep::Changes { end } }
+                let dead = DeadChanges::read(self, all, rows_max)?;
+                self.delete_rows(Some(&dead), [].iter())?;
+                if dead.count < rows_max { Sweep::Idle } else { Sweep::Changes { end } }
             }
         };
         Ok(false)
@@ -206,12 +219,12 @@ impl Store {
         let (start, kept) = (Position::start_of(0.into()), first_kept(&head));
         // The deferred rows are rebuilt from their changes after a crash, so these have to stay.
         let end = self.pending.deferred.load().since().map_or(kept, |since| since.min(kept));
-        let dead = changes_in(self, start..end, rows_max)?;
-        let is_all = dead.len() < rows_max;
-        if dead.is_empty() && end < kept {
+        let dead = DeadChanges::read(self, start..end, rows_max)?;
+        let is_all = dead.count < rows_max;
+        if dead.count == 0 && end < kept {
             self.write_deferred()?;
         } else if is_all || head.level < Level::DEFERRED_WRITES {
-            self.delete_rows(&dead, dead.iter().filter_map(|(_, change)| change.replaced_value()))?;
+            self.delete_rows(Some(&dead), dead.values.iter())?;
         } else {
             *sweep = Sweep::Listing { next: start, end, values: Vec::new() };
         }
@@ -225,11 +238,10 @@ impl Store {
         rows_max: usize,
     ) -> Result<Sweep, Fault> {
         let rows_max = rows_max.saturating_mul(READ_FACTOR);
-        let dead = changes_in(self, range.clone(), rows_max)?;
-        values.extend(dead.iter().filter_map(|(_, change)| change.replaced_value()));
-        let after = |(at, _): &(Position, KeyChange)| Position { sub: at.sub + 1, ..*at };
-        let next = dead.last().map_or(range.end, after);
-        if dead.len() == rows_max && values.len() < SWEPT_VALUES_MAX {
+        let DeadChanges { count, end: next, values: more, .. } =
+            DeadChanges::read(self, range.clone(), rows_max)?;
+        values.extend(more);
+        if count == rows_max && values.len() < SWEPT_VALUES_MAX {
             return Ok(Sweep::Listing { next, end: range.end, values });
         }
         values.sort_unstable_by(|one, other| other.cmp(one));
@@ -237,22 +249,21 @@ impl Store {
     }
 
     /// Deletes changes and large values in one transaction.
-    fn delete_rows(
+    fn delete_rows<'a>(
         &self,
-        changes: &[(Position, KeyChange)],
-        values: impl Iterator<Item = Position>,
+        changes: Option<&DeadChanges>,
+        values: impl ExactSizeIterator<Item = &'a Position>,
     ) -> Result<(), Fault> {
-        let mut values = values.peekable();
-        if changes.is_empty() && values.peek().is_none() {
+        if changes.is_none_or(|changes| changes.count == 0) && values.len() == 0 {
             return Ok(());
         }
         let (mut txn, tables) = (self.env.write_txn()?, self.tables);
-        for (at, change) in changes {
-            delete_change(&mut txn, tables, *at, change)?;
+        if let Some(changes) = changes {
+            changes.delete(&mut txn, tables)?;
         }
         for at in values {
             // A sweep before a restart may have deleted the value.
-            tables.remove_if_exists(&mut txn, Table::Values, &tables::position_key(at))?;
+            tables.remove_if_exists(&mut txn, Table::Values, &tables::position_key(*at))?;
         }
         failpoint(Failpoint::CompactStepWritten);
         txn.commit().map_err(lmdb::failed(&self.env))

@@ -349,6 +349,16 @@ impl Tables {
         Ok(())
     }
 
+    /// Deletes the rows before the key `end`, and returns their number.
+    pub(super) fn remove_below(
+        &self,
+        txn: &mut RwTxn<'_>,
+        table: Table,
+        end: &[u8],
+    ) -> Result<usize, Fault> {
+        Ok(self.rows(table).delete_range(txn, &(Bound::Unbounded, Bound::Excluded(end)))?)
+    }
+
     /// Deletes a row. A missing row is a fault.
     pub(super) fn remove(
         &self,

@@ -119,7 +119,7 @@ impl Sync {
 /// file size, which fails when the process is out of descriptors. This handle avoids that failure.
 #[derive(Debug)]
 pub(crate) struct DataFile {
-    file: fs::File,
+    file: std::sync::Arc<fs::File>,
     known: KnownFile,
     /// The number of running full scans, which read every page of the file.
     pub(crate) scans: ScanCount,
@@ -129,11 +129,11 @@ pub(crate) struct DataFile {
 impl DataFile {
     pub(crate) fn of(env: &Env) -> Result<Self, Fault> {
         let path = env.path().join(DATA);
-        let file = duplicate_file(env)?;
+        let file = std::sync::Arc::new(duplicate_file(env)?);
         // A simulation opens thousands of environments, and each is in memory.
         let is_simulated = crate::util::world::is_simulated();
         let map = if is_simulated { None } else { detached::find_map(&path, "r--s")? };
-        let read_ahead = ReadAhead::new(map, advise);
+        let read_ahead = ReadAhead::new(map, std::sync::Arc::clone(&file), advise);
         Ok(Self { file, known: KnownFile::at(&path), scans: ScanCount::default(), read_ahead })
     }
 

@@ -147,10 +147,10 @@ impl DeadChanges {
             Self { count: 0, end: range.end, values: Vec::new(), with_more_rows: Vec::new() };
         let [start, end] = [range.start, range.end].map(tables::position_key);
         let (start, end) = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-        let (txn, mut count_row) = (store.writers_txn()?, store.read_ahead().row_counter());
+        let (txn, mut prefetch) = (store.writers_txn()?, store.read_ahead().prefetcher());
         for row in store.tables.range(&txn, Table::Events, start, end)?.take(rows_max) {
-            count_row();
             let (key, row) = row?;
+            prefetch(row);
             let at = tables::parse_position_key(key).ok_or_else(|| Table::Events.corrupt(key))?;
             let change = KeyChange::decode(key, row)?;
             dead.count += 1;

@@ -47,8 +47,10 @@ impl DeadValues {
         let kept = Position::start_of(state.compact_revision);
         let [from, to] = [first, kept].map(tables::position_key);
         let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
+        let mut prefetch = state.read_ahead.prefetcher();
         for row in state.tables.range(state.txn, Table::Events, from, to)? {
             let (key, row) = row?;
+            prefetch(row);
             let replaced = KeyChange::decode(key, row)?.replaced_value();
             listed.extend(replaced.filter(|at| first <= *at && end.is_none_or(|end| *at < end)));
             if listed.len() == 2 * LISTED_MAX {

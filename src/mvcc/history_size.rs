@@ -38,10 +38,10 @@ impl View {
         let (state, first) = (self.reader(), tables::position_key(Position::start_of(start)));
         let mut piece = HistoryPiece { end: start, bytes: 0 };
         let from = Bound::Included(&first[..]);
-        let mut count_row = state.read_ahead.row_counter();
+        let mut prefetch = state.read_ahead.prefetcher();
         for row in state.tables.range(state.txn, Table::Events, from, Bound::Unbounded)? {
-            count_row();
             let (key, row) = row?;
+            prefetch(row);
             let at = tables::parse_position_key(key).ok_or_else(|| Table::Events.corrupt(key))?;
             if at.revision >= piece.end && piece.bytes >= bytes_min {
                 break;

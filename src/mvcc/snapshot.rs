@@ -153,14 +153,14 @@ impl SnapshotReader {
     /// The next piece of the stream. It has `bytes_max` bytes unless it is the last one. `None` at the end.
     pub(crate) fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
         assert!(bytes_max > 0, "a piece has at least one byte");
-        let store = self.store();
-        let _scan = store.read_ahead().for_scan();
         while self.ready.bytes.len() < bytes_max {
             match std::mem::replace(&mut self.next, Next::Nothing) {
                 Next::Rows(table, after, seen) => {
                     self.next = self.read_rows(table, &after, seen, bytes_max)?;
                 }
-                Next::Values(table, values) => self.next = self.read_value(table, values)?,
+                Next::Values(table, values) => {
+                    self.next = self.read_values(table, values, bytes_max)?
+                }
                 Next::Trailer => self.ready.add_trailer(),
                 Next::Nothing => break,
             }
@@ -169,19 +169,26 @@ impl SnapshotReader {
         Ok((length > 0).then(|| self.ready.bytes.split_to(length).freeze()))
     }
 
-    /// Encodes the last of `values`. Returns where the stream continues.
-    fn read_value(
+    /// Like [`read_rows`](Self::read_rows), for `values` from the last to the first.
+    fn read_values(
         &mut self,
         index: usize,
         mut values: Vec<[u8; tables::POSITION_BYTES]>,
+        bytes_max: usize,
     ) -> Result<Next, Fault> {
-        let Some(key) = values.pop() else { return Ok(Next::Rows(index + 1, Bound::Unbounded, 0)) };
         let state = self.view.reader();
-        let row = state.tables.raw(state.txn, Table::Values, &key)?;
-        let row = row.ok_or_else(|| Table::Values.missing(&key))?;
-        check_row(Table::Values, &key, row)?;
-        self.ready.add(Table::Values, &key, row);
-        Ok(Next::Values(index, values))
+        let mut prefetch = state.read_ahead.prefetcher();
+        while let Some(key) = values.pop() {
+            let row = state.tables.raw(state.txn, Table::Values, &key)?;
+            let row = row.ok_or_else(|| Table::Values.missing(&key))?;
+            prefetch(row);
+            check_row(Table::Values, &key, row)?;
+            self.ready.add(Table::Values, &key, row);
+            if self.ready.bytes.len() >= bytes_max {
+                return Ok(Next::Values(index, values));
+            }
+        }
+        Ok(Next::Rows(index + 1, Bound::Unbounded, 0))
     }
 
     /// Encodes rows until `ready` has `bytes_max` bytes or the table ends. Returns where the stream continues.
@@ -209,8 +216,10 @@ impl SnapshotReader {
         }
         let state = view.reader();
         let start = after.as_ref().map(|key| &key[..]);
+        let mut prefetch = state.read_ahead.prefetcher();
         for row in state.tables.range(state.txn, table, start, Bound::Unbounded)? {
             let (key, row) = row?;
+            prefetch(row);
             let row = state.deferred.current(table, key, row);
             seen += 1;
             let is_needed = match (&mut *reduced, table) {

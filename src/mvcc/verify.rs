@@ -120,10 +120,10 @@ impl<V: Borrow<View>> FullScan<V> {
         let state = self.view.borrow().reader();
         let start = self.last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let (mut bytes, mut last) = (0, None);
-        // The values of neighbouring keys are far apart, so read-ahead would fetch the wrong pages.
-        let _scan = (table != Table::Latest).then(|| state.read_ahead.for_scan());
+        let mut prefetch = state.read_ahead.prefetcher();
         for row in state.tables.range(state.txn, table, start, Bound::Unbounded)? {
             let (key, row) = row?;
+            prefetch(row);
             // Keys must ascend. A damaged page that points to earlier rows would otherwise cause an endless loop.
             if last.or(self.last.as_deref()).is_some_and(|last| last >= key) {
                 return Err(table.corrupt(key));
@@ -223,9 +223,10 @@ impl View {
     /// Checks every row and its references. Reads all rows, many of them several times. The view must contain only
     /// flushed data.
     pub(crate) fn verify(&self) -> Result<(), Fault> {
+        let state = self.reader();
+        let _scan = state.read_ahead.for_scan();
         let mut scan = FullScan::new(self);
         while scan.step(usize::MAX)? > 0 {}
-        let state = self.reader();
         let format: Format = state.tables.meta(state.txn)?;
         ensure(format == Format::of(self.head().level), || {
             Fault::damaged("the format of the state is not that of the group's level")
@@ -245,9 +246,10 @@ impl Reader<'_> {
         table: Table,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let _scan = self.read_ahead.for_scan();
+        let mut prefetch = self.read_ahead.prefetcher();
         for row in self.tables.range(self.txn, table, Bound::Unbounded, Bound::Unbounded)? {
             let (key, row) = row?;
+            prefetch(row);
             visit(key, self.deferred.current(table, key, row))?;
         }
         Ok(())

@@ -436,6 +436,10 @@ fn handshake(
 impl ServerContext {
     /// Answers another user of the machine, who gets no slot and learns no id.
     async fn refuse_user(&self, mut socket: Socket) -> std::io::Result<()> {
+        // A closed socket has no owner, so a caller that has given up may be the process's own user.
+        if matches!(socket.read_u8().now_or_never(), Some(Err(_))) {
+            return Ok(());
+        }
         if self.refusing_users.lock().ignore_poison().holds().is_some() {
             tracing::warn!(
                 "a caller is refused, because it is not known to be this process's user or root: \

@@ -93,6 +93,20 @@ pub(super) fn is_alone(test: &str) -> bool {
     false
 }
 
+async fn first_message_of_a_client() -> Vec<u8> {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, mut message) = (listener.local_addr().unwrap().to_string(), Vec::new());
+    let receive = async {
+        let (mut socket, _) = listener.accept().await.unwrap();
+        tokio::io::AsyncReadExt::read_buf(&mut socket, &mut message).await.unwrap();
+    };
+    tokio::select! {
+        () = receive => {}
+        _ = async { Client::connect([address]).await } => panic!("the client has not called"),
+    }
+    message
+}
+
 /// Uses a group like an application does, through a member and through a remote client.
 async fn work(group: &Group) {
     let local = group.node((group.leader().await + 1) % 3).client();
@@ -114,6 +128,12 @@ async fn work(group: &Group) {
         }
         session.close().await.unwrap();
     }
+    // Callers give up before their first message is answered.
+    let greeting = first_message_of_a_client().await;
+    for _ in 0..50 {
+        std::net::TcpStream::connect(&group.addresses[0]).unwrap().write_all(&greeting).unwrap();
+    }
+    Client::connect([group.addresses[0].clone()]).await.unwrap().get("k").await.unwrap();
     // Open many connections that do not speak quorate's protocol.
     for _ in 0..50 {
         let mut stranger = std::net::TcpStream::connect(&group.addresses[0]).unwrap();

@@ -136,7 +136,7 @@ struct DeadChanges {
     end: Position,
     /// The large values that the changes have replaced.
     values: Vec<Position>,
-    /// The few changes that have a row in `kidx`, or may have one in `gone`.
+    /// The changes that have a row in `kidx`, and the deletes, which may have one in `gone`.
     with_more_rows: Vec<(Position, KeyChange)>,
 }
 

@@ -38,7 +38,7 @@ pub(super) struct StreamTotals {
     /// The sum of the hashes of all (lease, key) pairs in the table `latest` (the current keys), minus the same sum for
     /// the table `lease_keys`. The result is 0 at the end if the two tables match.
     attached: u128,
-    /// The like sum for the changes that belong into `kidx`, minus that for its rows.
+    /// The sum of the hashes of the rows that `kidx` should have, minus the same sum for the rows that it has.
     indexed: u128,
     first_change: Option<Position>,
     last_change: Option<Position>,

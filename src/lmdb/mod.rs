@@ -133,7 +133,7 @@ impl DataFile {
         // A simulation opens thousands of environments, and each is in memory.
         let is_simulated = crate::util::world::is_simulated();
         let map = if is_simulated { None } else { detached::find_map(&path, "r--s")? };
-        let read_ahead = ReadAhead::new(map, std::sync::Arc::clone(&file), advise);
+        let read_ahead = ReadAhead::new(map, std::sync::Arc::clone(&file), advise, disk_reads);
         Ok(Self { file, known: KnownFile::at(&path), scans: ScanCount::default(), read_ahead })
     }
 
@@ -158,6 +158,19 @@ fn advise(addresses: std::ops::Range<usize>, advice: rustix::mm::Advice) {
     let start = std::ptr::without_provenance_mut(addresses.start);
     // SAFETY: `ReadAhead` gives only advice on read-ahead, which changes no content of any map.
     _ = unsafe { rustix::mm::madvise(start, addresses.len(), advice) };
+}
+
+/// The bytes that this process has read from disks. `/proc/self/io` has the same figure, but reading
+/// that file would slow a scan of cached rows by a tenth.
+#[expect(unsafe_code, reason = "rustix has no call for this")]
+fn disk_reads() -> u64 {
+    // SAFETY: `rusage` has only integers, so zeros are valid, and the call writes only to it.
+    let usage = unsafe {
+        let mut usage = std::mem::zeroed::<libc::rusage>();
+        libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
+        usage
+    };
+    u64::try_from(usage.ru_inblock).unwrap_or(0) * 512
 }
 
 /// Opens the environment in `dir`, and creates it if there is none.

@@ -33,15 +33,15 @@ pub(crate) struct ReadAhead {
     file: Arc<std::fs::File>,
     advise: fn(Range<usize>, Advice),
     /// The bytes that this process has read from disks so far.
-    disk_reads: fn() -> Option<u64>,
+    disk_reads: fn() -> u64,
     scans: Mutex<CallerScans>,
 }
 
 #[derive(Debug, Default)]
 struct CallerScans {
     running: usize,
-    /// Set while the kernel reads ahead: the last value of [`ReadAhead::disk_reads`], if it is known.
-    reading_since: Option<Option<u64>>,
+    /// Set while the kernel reads ahead: the last value of [`ReadAhead::disk_reads`].
+    reading_since: Option<u64>,
     /// What the process has read from disks while the kernel read ahead.
     read_bytes: u64,
 }
@@ -49,19 +49,14 @@ struct CallerScans {
 /// Keeps the read-ahead on until it is dropped.
 pub(crate) struct RunningScan<'a>(&'a ReadAhead);
 
-fn disk_reads_of_process() -> Option<u64> {
-    let counters = std::fs::read_to_string("/proc/self/io").ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
-}
-
 impl ReadAhead {
     pub(super) fn new(
         map: Option<Range<usize>>,
         file: Arc<std::fs::File>,
         advise: fn(Range<usize>, Advice),
+        disk_reads: fn() -> u64,
     ) -> Self {
-        let (disk_reads, scans) = (disk_reads_of_process, Mutex::default());
-        let read_ahead = Self { map, file, advise, disk_reads, scans };
+        let read_ahead = Self { map, file, advise, disk_reads, scans: Mutex::default() };
         read_ahead.set(Advice::Random);
         read_ahead
     }
@@ -150,7 +145,7 @@ impl Drop for RunningScan<'_> {
         scans.running -= 1;
         let Some(since) = scans.reading_since else { return };
         let now = (self.0.disk_reads)();
-        scans.read_bytes += now.zip(since).map_or(0, |(now, since)| now.saturating_sub(since));
+        scans.read_bytes += now.saturating_sub(since);
         scans.reading_since = Some(now);
         // Scans that overlap may never all have ended.
         if scans.running == 0 || self.0.is_wasteful(&scans) {
@@ -179,7 +174,7 @@ mod tests {
             Options { map_bytes: 16 << 20, tables: 1, readers: 8, sync: Sync::LastCommitMayBeLost };
         let env = open(dir.path(), options).unwrap();
         let mut file = DataFile::of(&env).unwrap();
-        file.read_ahead.disk_reads = || Some(DISK_READS.get());
+        file.read_ahead.disk_reads = || DISK_READS.get();
         let reads_ahead = || {
             let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
             let (_, own) = maps.split_once(env.path().join("data.mdb").to_str().unwrap()).unwrap();
@@ -220,7 +215,7 @@ mod tests {
             }
         };
         let file = Arc::new(tempfile::tempfile().unwrap());
-        let read_ahead = ReadAhead::new(Some(base..base + 4096 * page), file, note);
+        let read_ahead = ReadAhead::new(Some(base..base + 4096 * page), file, note, || 0);
         let mut prefetch = read_ahead.prefetcher();
         for (number, offset) in pages.flat_map(|number| [(number, 900), (number, 100)]) {
             prefetch(&memory[number * page + offset..][..50]);

@@ -105,10 +105,10 @@ pub struct DefragmentTuning {
     /// How many bytes of the copy are written and synced at once. The chunks are small because a sync of the Raft log,
     /// which every write needs, may have to wait for one chunk.
     pub piece_bytes: usize,
-    /// The rate at which rows are copied, unless writes would overtake the copy. It is low, because defragmentation is not urgent.
+    /// The rate at which rows are copied, unless the group writes fast. It is low, because defragmentation is not urgent.
     pub bytes_per_second: NonZeroU64,
-    /// How many bytes of memory the recorded flushes may take in total. Beyond that, the copy is aborted.
-    pub tail_bytes: usize,
+    /// How many bytes of the changes since the start of the copy are written to it at once.
+    pub replay_bytes: usize,
     /// The space that a copy must leave on the disk for the log.
     pub spare_bytes: u64,
     /// How often the free space of the file is checked.
@@ -202,7 +202,7 @@ impl Tuning {
             free_bytes: 64 << 20,
             piece_bytes: 1 << 20,
             bytes_per_second: NonZeroU64::new(16 << 20).expect("it is more than nothing"),
-            tail_bytes: 128 << 20,
+            replay_bytes: 8 << 20,
             spare_bytes: 512 << 20,
             look_every: Duration::from_secs(1),
             rest: Duration::from_secs(300),

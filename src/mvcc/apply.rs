@@ -40,7 +40,7 @@ use super::records::{
 };
 use super::rights::{NO_OWNER, client_owner};
 use super::store::{Flush, StateVersion, Store};
-use super::tables::{self, Tables};
+use super::tables::Tables;
 use crate::api::auth::{Caller, PolicyChange};
 use crate::api::level::Level;
 use crate::api::{Applied, Command, CommandKind, EncodedProposal, Position, check_txn};
@@ -595,24 +595,14 @@ impl<'core> Writer<'core> {
             head.keys += 1;
         }
         let lease = |image: &Option<Image>| image.as_ref().and_then(|image| image.lease);
-        self.attach(&key, lease(&change.prev), lease(&change.new));
+        let (from, to) = (lease(&change.prev), lease(&change.new));
+        if from != to {
+            self.lease_keys.moves(from, to);
+        }
+        self.active.move_key(&key, from, to);
         self.active.put_change(key, change);
         failpoint(Failpoint::MvccChange);
         self.changes += 1;
-    }
-
-    /// Detaches a key from the lease `from` and attaches it to the lease `to`. `None` means no lease.
-    fn attach(&mut self, key: &[u8], from: Option<LeaseId>, to: Option<LeaseId>) {
-        if from == to {
-            return;
-        }
-        self.lease_keys.moves(from, to);
-        if let Some(from) = from {
-            self.active.attach(tables::attachment_key(from, key), false);
-        }
-        if let Some(to) = to {
-            self.active.attach(tables::attachment_key(to, key), true);
-        }
     }
 
     pub(super) fn reader(&self) -> Reader<'core> {

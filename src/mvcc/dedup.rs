@@ -110,11 +110,6 @@ impl ClientRow {
         is_order && are_above && can_count && answers.len() <= limits::OUTSTANDING_MAX
     }
 
-    /// The approximate size in memory.
-    pub(super) fn bytes(&self) -> usize {
-        self.answers.iter().map(|(_, answer)| cost(answer)).sum::<usize>() + ANSWER_BYTES
-    }
-
     /// The amount that this client and its kept answers contribute to the state's hash, which is a sum over all rows.
     pub(super) fn hash(&self, client: u64) -> u128 {
         let answers = self.answers.iter().map(|(number, it)| answer_hash(client, *number, it));

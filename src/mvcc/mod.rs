@@ -53,7 +53,7 @@
 //! | `view`, `read`, `page`, `events`, `lease_keys`, `row_cursor` | reads and watches |
 //! | `verify`, `history_size` | checks of a whole state, and the size of its history |
 //! | `snapshot`, `dead_values`, `backup`, `totals`, `excerpt`, `restore` | a whole state as a stream: to another member, and to another group |
-//! | `generation` | the directories of several states next to each other |
+//! | `generation`, `replay` | the directories of several states next to each other, and a copy that catches up |
 
 mod apply;
 mod auth;
@@ -84,6 +84,7 @@ mod read;
 
 mod records;
 mod renumber;
+mod replay;
 mod restore;
 mod rights;
 mod row_cursor;
@@ -116,6 +117,7 @@ pub(crate) use policy::StoredUser;
 pub(crate) use read::{LISTED_KEY_BYTES, StoredLease};
 pub(crate) use records::LogPosition;
 pub(crate) use renumber::{RestoredOutline, RestoredState};
+pub(crate) use replay::Replayed;
 pub(crate) use restore::Restorer;
 pub(crate) use rights::Rights;
 pub(crate) use snapshot::{ANOTHER_VERSION, LoadError, SnapshotLoader, SnapshotReader};

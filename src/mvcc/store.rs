@@ -20,7 +20,7 @@
 //! - Only one thread writes to the tables.
 
 use super::auth::AuthState;
-use super::dedup::{ChangedClients, ClientRow};
+use super::dedup::ChangedClients;
 use super::deferred::{DeferredRow, DeferredRows};
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, MemtableLengths, Memtables, RecentFlushes};
@@ -344,9 +344,6 @@ impl StateVersion {
     }
 }
 
-/// The approximate size of an empty memtable.
-const EMPTY_BYTES: usize = 32 << 10;
-
 /// A frozen memtable, with the other data that is written to the tables in the same transaction.
 #[derive(Debug)]
 pub(crate) struct Flush {
@@ -370,28 +367,8 @@ impl Flush {
     }
 
     /// Returns the read cache of recent flushes, with this flush added.
-    ///
-    /// The old cache is moved out of `self`, so that a `Flush` that lives long does not keep the cache in memory. A
-    /// defragmentation keeps each `Flush` until it can write the flush to its copy of the tables.
     pub(crate) fn take_recent(&mut self) -> RecentFlushes {
         std::mem::take(&mut self.recent).followed_by(&self.memtable)
-    }
-
-    /// Whether this flush must be written to `store` next: the store contains all earlier flushes, and no others.
-    pub(crate) fn is_next_for(&self, store: &Store) -> Result<bool, Fault> {
-        Ok(store.read_head()?.0 == self.from)
-    }
-
-    /// The approximate size in memory. It includes the fixed overhead of the memtable.
-    pub(crate) fn bytes(&self) -> usize {
-        let rows = self.clients.iter().filter_map(|(_, row)| row.as_ref());
-        let clients: usize = rows.map(ClientRow::bytes).sum();
-        EMPTY_BYTES + self.memtable.bytes() + clients
-    }
-
-    /// Whether this flush was created for `store`.
-    pub(crate) fn is_for(&self, store: &Store) -> bool {
-        self.store.is(store)
     }
 
     /// Writes the memtable to the tables. Only the thread that writes the tables may call this.
@@ -399,19 +376,12 @@ impl Flush {
     /// A power failure can roll back the whole of the most recent flush, but not earlier flushes. [`Store::force_sync`]
     /// makes the most recent flush durable too.
     pub(crate) fn write(&self) -> Result<(), Fault> {
-        self.write_to(&self.store)
-    }
-
-    /// Writes the memtable to `store`, which can be a copy. `store` must contain exactly the flushes before `self`.
-    pub(crate) fn write_to(&self, store: &Store) -> Result<(), Fault> {
-        let Self { head, membership, memtable, clients, .. } = self;
+        let Self { store, head, membership, memtable, clients, .. } = self;
         let mut txn = store.env.write_txn()?;
         failpoint(Failpoint::FlushBegun);
         let tables = store.tables;
-        write_history(&mut txn, tables, memtable)?;
         let mut deferred = DeferredRows::clone(&store.pending.deferred.load());
-        write_latest(&mut txn, tables, self, &mut deferred)?;
-        write_leases(&mut txn, tables, memtable)?;
+        write_memtable(&mut txn, tables, memtable, head, &mut deferred)?;
         write_clients(&mut txn, tables, clients)?;
         if let Some(membership) = membership {
             tables.put_meta(&mut txn, membership)?;
@@ -426,6 +396,19 @@ impl Flush {
         failpoint(Failpoint::FlushCommitted);
         Ok(())
     }
+}
+
+/// Writes the changes of keys and leases. `head` is that of the state to which they lead.
+pub(super) fn write_memtable(
+    txn: &mut RwTxn<'_>,
+    tables: Tables,
+    memtable: &Memtable,
+    head: &Head,
+    deferred: &mut DeferredRows,
+) -> Result<(), Fault> {
+    write_history(txn, tables, memtable)?;
+    write_latest(txn, tables, memtable, head, deferred)?;
+    write_leases(txn, tables, memtable)
 }
 
 fn write_history(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Result<(), Fault> {
@@ -459,11 +442,12 @@ fn key_change(key: Bytes, change: &MemtableChange) -> KeyChange {
 fn write_latest(
     txn: &mut RwTxn<'_>,
     tables: Tables,
-    flush: &Flush,
+    memtable: &Memtable,
+    head: &Head,
     deferred: &mut DeferredRows,
 ) -> Result<(), Fault> {
-    let changes = &flush.memtable.changes;
-    let room = DeferredRows::room(txn, tables, &flush.head, changes.len())?;
+    let changes = &memtable.changes;
+    let room = DeferredRows::room(txn, tables, head, changes.len())?;
     let has_deferred = !deferred.is_empty();
     let (mut rows, mut added) = (Vec::<(&[u8], DeferredRow)>::new(), 0);
     for (first, entry) in changes.all() {
@@ -494,7 +478,7 @@ fn write_latest(
             Some(_) => {}
         }
     }
-    deferred.flushed = flush.index();
+    deferred.flushed = head.applied.map(|at| at.index);
     if let Some(first) = changes.entry(0) {
         deferred.take(&rows, first.value.at, changes.len());
     }

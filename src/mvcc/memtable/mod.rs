@@ -41,12 +41,14 @@
 //!   a lookup hashes its key only once.
 
 use super::records::{Image, LeaseRow, StoredValue};
+use super::tables::attachment_key;
 use super::versioned_map::{
     Range, ScanOrder, VersionedEntry, VersionedMap, pack_slot, unpack_slot,
 };
 use crate::api::Position;
 use crate::fault::{Mutant, mutant};
 use crate::tuning::tuning;
+use crate::types::LeaseId;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -149,7 +151,20 @@ impl Memtable {
         self.leases.put(Bytes::copy_from_slice(row_key), lease);
     }
 
-    pub(super) fn attach(&self, row_key: Vec<u8>, is_attached: bool) {
+    /// Detaches a key from the lease `from` and attaches it to the lease `to`. `None` means no lease.
+    pub(super) fn move_key(&self, key: &[u8], from: Option<LeaseId>, to: Option<LeaseId>) {
+        if from == to {
+            return;
+        }
+        if let Some(from) = from {
+            self.attach(attachment_key(from, key), false);
+        }
+        if let Some(to) = to {
+            self.attach(attachment_key(to, key), true);
+        }
+    }
+
+    fn attach(&self, row_key: Vec<u8>, is_attached: bool) {
         self.add_bytes(ENTRY_BYTES + row_key.len());
         self.attachments.put(row_key.into(), is_attached);
     }

@@ -21,6 +21,7 @@
 //! the rows contain.
 
 use super::State;
+use super::running_copy::SpaceNeed;
 use super::threads::{FlushJob, replying};
 use crate::error::Fault;
 use crate::fault::{Failpoint, failpoint};
@@ -87,6 +88,9 @@ pub(crate) fn compact_in_steps(state: Arc<State>) -> BoxFuture<'static, ()> {
             let mut step_size = StepSize::new();
             loop {
                 while is_worth_waiting(&state).await {}
+                while !state.may_compact() {
+                    sleep(tuning().defragmentation.look_every).await;
+                }
                 // An error needs no report here: the operation that failed has already reported its
                 // fault.
                 let Ok((is_done, took)) = state.compact_step(step_size.rows).await else { return };
@@ -122,6 +126,19 @@ async fn is_worth_waiting(state: &State) -> bool {
 }
 
 impl State {
+    /// Whether compacted history may be removed now. A defragmentation catches up from the history.
+    fn may_compact(&self) -> bool {
+        // After a shutdown, the step reports the cause.
+        let Ok(version) = self.version() else { return true };
+        let need = match (version.is_short_of_room(), self.is_space_scarce.load(Ordering::Relaxed))
+        {
+            (true, _) => SpaceNeed::Now,
+            (false, true) => SpaceNeed::Soon,
+            (false, false) => SpaceNeed::None,
+        };
+        self.running_copy.admits_compaction(version.compact_revision(), need)
+    }
+
     /// Writes some deferred rows to their table. Returns whether none are left, and how long that took.
     pub(crate) async fn write_deferred(self: &Arc<Self>) -> Result<(bool, Duration), Fault> {
         self.run_step(Store::write_deferred).await
@@ -133,7 +150,12 @@ impl State {
         self: &Arc<Self>,
         rows: usize,
     ) -> Result<(bool, Duration), Fault> {
+        let state = Arc::clone(self);
         self.run_step(move |store| {
+            // A defragmentation begins on this thread too, perhaps while this step has waited.
+            if !state.may_compact() {
+                return Ok(false);
+            }
             failpoint(Failpoint::CompactStep);
             let is_done = store.compact_step(rows)?;
             if is_done {

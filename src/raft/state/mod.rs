@@ -21,7 +21,7 @@
 //! | [`journal`] | notes what the anchor has to save |
 //! | [`unsaved`] | holds readers back until the anchor has saved what they would see |
 //! | [`compaction`] | removes compacted history from the tables |
-//! | [`defragmentation`], [`flush_recorder`] | replace the tables with a smaller copy |
+//! | [`defragmentation`], [`running_copy`] | replace the tables with a smaller copy |
 //! | [`draft`], [`files`] | build a new state beside the current one, and switch to it |
 //! | [`hash_checkpoints`] | the hashes of the state at certain log indexes, and the rule that finds a diverged member |
 //! | [`full_scan`] | reads all rows of this member once a day |
@@ -46,12 +46,12 @@ mod damage;
 pub(crate) mod defragmentation;
 pub(crate) mod draft;
 mod files;
-mod flush_recorder;
 pub(crate) mod full_scan;
 pub(crate) mod hash_checkpoints;
 pub(crate) mod journal;
 mod repair_sources;
 pub(crate) mod running_backups;
+mod running_copy;
 pub(crate) mod state_machine;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -79,10 +79,10 @@ use crate::util::poison::IgnorePoison;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use draft::{Draft, DraftDirectory, Loaded};
-use flush_recorder::FlushRecorder;
 use hash_checkpoints::{HashCheckpoints, HashReport};
 use repair_sources::RepairSources;
 use running_backups::Backups;
+use running_copy::RunningCopy;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -141,7 +141,9 @@ pub(crate) struct State {
     /// keep the data directory open.
     version: ArcSwapOption<StateVersion>,
     generations: Generations,
-    flush_recorder: FlushRecorder,
+    running_copy: RunningCopy,
+    /// Counts snapshots that are being received or installed.
+    receiving: TransferCounter,
     compaction: CompactionSignal,
     /// Wakes the task that checks all rows, when another member or a defragmentation has found signs of damaged rows.
     pub(super) scan_requested: Notify,
@@ -237,7 +239,8 @@ impl State {
             unsaved: unsaved::UnsavedChanges::new(&version),
             version: ArcSwapOption::from_pointee(version),
             generations,
-            flush_recorder: FlushRecorder::default(),
+            running_copy: RunningCopy::default(),
+            receiving: TransferCounter::default(),
             compaction: CompactionSignal::default(),
             scan_requested: Notify::new(),
             map_bytes,
@@ -555,7 +558,7 @@ impl State {
     pub(crate) fn begin_receiving(&self) -> CountGuard {
         // Take the guard before the snapshot's directory is created: a defragmentation that creates its directory later
         // sees the guard and stops.
-        let receiving = self.flush_recorder.receiving();
+        let receiving = self.receiving.begin();
         if let Err(fault) = self.generations.remove_older() {
             let error = Error::from(fault);
             tracing::warn!(%error, "an older state cannot be removed");
@@ -586,7 +589,7 @@ impl State {
 
     /// Whether a snapshot is being received, or has been received and is neither installed nor dropped yet.
     pub(crate) fn is_receiving(&self) -> bool {
-        self.flush_recorder.receiving.is_any()
+        self.receiving.is_any()
     }
 
     /// For how long the flush thread has been writing its current flush. `None` if it is idle.

@@ -6,23 +6,22 @@
 //! LMDB reuses free pages, but never returns them to the file system. So the member copies all rows into a new file
 //! when most of a large file is free, or when half-empty pages use up the storage quota.
 //!
-//! The member records the flushes that happen while it copies, and then replays them on the copy until it has almost
-//! caught up. Flushes pause only for the last step: the member replays the remaining ones, and writes the copy's name
-//! into the file `CURRENT`, which names the state in use.
+//! Flushes go on while it copies. The member then replays their changes from the history of the tables, until the copy
+//! has almost caught up. Flushes pause only for the last step: the member replays the remaining changes, and writes the
+//! copy's name into the file `CURRENT`, which names the state in use.
 //!
 //! ```text
 //! tables    T ──── flush 1 ── flush 2 ── … ── flush n │
-//!           │         └── recorded flushes ───┐       │
+//!           │         └── their history ──────┐       │
 //! copy      rows of T ─▶ verified ─▶ 1 ─▶ 2 ─▶ … ─▶ n ─▶ synced ─▶ current ── flush n+1 ── …
 //!           └ in chunks, at a limited rate            └ flushes pause, applying and reading go on
 //! ```
 //!
-//! Let T be the tables when the defragmentation begins. The result of a flush depends only on the tables and on the
-//! applied entries. So replaying the flushes on a copy of T gives the same rows as the tables have, except for
-//! compacted history that was not copied. The member checks that
+//! Let T be the tables when the defragmentation begins. Replaying the later changes on a copy of T gives the same rows
+//! as the tables have, except for compacted history that was not copied. The member checks that
 //! - the copied rows have the hash that is stored in T;
-//! - each replayed flush continues where the previous one ended;
-//! - in the end both files have the same metadata (such as the revision), number of rows and newest change.
+//! - the replayed changes follow each other without a gap;
+//! - in the end both files have the same number of rows and the same newest change.
 //!
 //! Readers switch to the copy with the next published version of the state, as after a snapshot. The old file is
 //! removed when its last reader has ended.
@@ -30,29 +29,29 @@
 //! If anything fails before `CURRENT` names the copy, only the copy is lost.
 //!
 //! Invariants
-//! - No flush is missing in the copy: recording begins on the flush thread, between two flushes.
+//! - No change is missing in the copy: from T on, compaction removes none that the copy lacks, or gives the copy up.
 //! - No flush is in progress when the tables are replaced, so the memtable continues on top of the copy.
 //! - The copy is on the disk before `CURRENT` names it, because the log may be purged up to the copy's last entry.
 //! - The copy has no entry that the log lacks after a crash: each flush waits until the log has its entries on the
 //!   disk.
 //! - If replacing `CURRENT` fails, it may name either file, and the member stops.
-//! - Recorded flushes take at most [`DefragmentTuning::tail_bytes`]. The copy speeds up as they grow. If they still
-//!   reach that size, the member aborts the defragmentation instead of delaying writes.
+//! - Writes never wait for the copy to catch up. If they are faster, the member aborts the defragmentation.
 
 use super::State;
 use super::draft::{Draft, DraftDirectory, Loaded};
-use super::flush_recorder::{DefragmentError, RecordedFlushes};
+use super::running_copy::DefragmentError;
 use super::threads::{ApplyJob, DefragmentedTables, FlushJob, replying};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::ScanMarker;
-use crate::mvcc::{Flush, Generations, LoadError, SnapshotLoader, SnapshotReader, Store, View};
+use crate::mvcc::{Generations, LoadError, Replayed, SnapshotLoader, SnapshotReader, Store, View};
 use crate::raft::cadence::Cadence;
 use crate::raft::rate_limit::RateLimiter;
 use crate::raft::{random_part_of, run_blocking};
 use crate::tuning::{DefragmentTuning, tuning};
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -62,9 +61,8 @@ mod tests;
 
 /// How many chunks are copied between two checks of the disk space.
 const SPACE_CHECK_PIECES: usize = 64;
-/// The defragmentation is aborted if the copy has not caught up after this many passes over the recorded flushes. Each
-/// pass is shorter than the previous one, unless the flushes alone keep the disk busy.
-const CATCH_UP_PASSES_MAX: usize = 16;
+/// The copy pauses only while it has copied this many times as much as the tables have grown meanwhile.
+const LEAD_MIN: u64 = 4;
 
 /// The tuning of defragmentation, and the limits of the machine, which unit tests replace.
 #[derive(Clone, Copy, Debug)]
@@ -103,23 +101,26 @@ impl Defragmented {
     }
 }
 
-/// While this guard exists, each flush is recorded, so that it can be replayed on the copy.
+/// While this guard exists, compaction keeps the history that the copy needs.
 #[derive(Debug)]
-struct RecordingGuard(Arc<State>);
+struct CopyGuard(Arc<State>);
 
-impl RecordingGuard {
-    fn begin(state: &Arc<State>, store: Store, bytes_max: usize) -> Self {
-        let tail = RecordedFlushes::new(store, bytes_max);
-        drop(state.flush_recorder.with_tail(|old| old.replace(tail)));
+impl CopyGuard {
+    fn begin(state: &Arc<State>, tables: &View) -> Self {
+        state.running_copy.begin(tables.revision());
         Self(Arc::clone(state))
     }
 }
 
-impl Drop for RecordingGuard {
+impl Drop for CopyGuard {
     fn drop(&mut self) {
-        drop(self.0.flush_recorder.with_tail(Option::take));
+        self.0.running_copy.end();
     }
 }
+
+/// Damaged rows abort the defragmentation, but do not stop the member. `defragment_when_needed` then requests a check
+/// of all rows, which decides whether the member has to stop.
+const DAMAGED: DefragmentError = DefragmentError::Differs("rows of the tables are damaged");
 
 /// A defragmentation in progress: the reader of the current tables, and the new state into which their rows are
 /// written.
@@ -132,9 +133,6 @@ struct Copying {
 impl Copying {
     /// Copies the next chunk and returns its size, which is 0 after the last one.
     fn step(mut self, state: &State, bytes_max: usize) -> Result<(Self, usize), DefragmentError> {
-        // Damaged rows abort the defragmentation, but do not stop the member. `defragment_when_needed` then requests a
-        // check of all rows, which decides whether the member has to stop.
-        const DAMAGED: DefragmentError = DefragmentError::Differs("rows of the tables are damaged");
         let chunk =
             self.reader.next_chunk(bytes_max).map_err(|fault| match fault.is_of_tables() {
                 true => DAMAGED,
@@ -157,14 +155,21 @@ fn ended(state: &State, fault: Fault) -> DefragmentError {
     DefragmentError::Ended
 }
 
-/// Called by the flush thread: writes the last recorded flushes to the copy, and makes the copy the current state.
-fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, DefragmentError> {
+/// Called by the flush thread: writes the last changes to the copy, and makes the copy the current state.
+fn take_place(
+    state: &State,
+    source: &Store,
+    copy: Loaded,
+    step_bytes: usize,
+) -> Result<Store, DefragmentError> {
     let Loaded { store, dir } = copy;
     state.check().map_err(|_| DefragmentError::Ended)?;
     failpoint(Failpoint::DefragmentSwitches);
-    while let Some((flush, _)) = state.flush_recorder.next()? {
-        write_next(&flush, &store)?;
+    // If the defragmentation was dropped, the history is no longer kept for it.
+    if !state.running_copy.exists() {
+        return Err(DefragmentError::Ended);
     }
+    while !replay(state, source, &store, step_bytes)?.is_complete {}
     sync_copy(&store)?;
     failpoint(Failpoint::DefragmentSynced);
     // The comparison reads both files, so damage that it finds may be in the copy. `elsewhere` marks the fault as not
@@ -194,16 +199,18 @@ fn sync_copy(copy: &Store) -> Result<(), DefragmentError> {
     copy.force_sync().map_err(DefragmentError::Disk)
 }
 
-/// Replays a recorded flush on the copy. Fails if the copy lacks an earlier flush.
-fn write_next(flush: &Flush, copy: &Store) -> Result<(), DefragmentError> {
-    let mut is_next = flush.is_next_for(copy).map_err(DefragmentError::Disk)?;
-    if mutant(Mutant::DefragmentLosesFlush) {
-        is_next = true;
-    }
-    if !is_next {
-        return Err(DefragmentError::Differs("a flush is missing"));
-    }
-    flush.write_to(copy).map_err(DefragmentError::Disk)
+/// Writes the next changes of `source` to the copy.
+fn replay(
+    state: &State,
+    source: &Store,
+    copy: &Store,
+    bytes_max: usize,
+) -> Result<Replayed, DefragmentError> {
+    let replayed = copy.replay_step(source, bytes_max);
+    // Check afterwards, because rows that compaction has removed look like damage.
+    state.running_copy.check()?;
+    replayed
+        .map_err(|fault| if fault.is_of_tables() { DAMAGED } else { DefragmentError::Disk(fault) })
 }
 
 /// The background task that defragments the file when needed, and removes old files when their last reader has ended.
@@ -293,7 +300,7 @@ impl State {
 
     /// Whether a defragmentation is in progress. If so, part of the used disk space will be free again soon.
     pub(crate) fn is_defragmenting(&self) -> bool {
-        self.flush_recorder.with_tail(|tail| tail.is_some())
+        self.running_copy.exists()
     }
 
     /// Keeps removing replaced files, without defragmenting again, until this member ends.
@@ -313,49 +320,44 @@ impl State {
         limits: &DefragmentLimits,
     ) -> Result<Defragmented, DefragmentError> {
         failpoint(Failpoint::DefragmentBegins);
-        let (view, _recording) = self.begin_recording(limits.tuning.tail_bytes).await?;
+        let (view, _running) = self.begin_copy().await?;
         let source = view.store();
         let before = source.bytes().map_err(DefragmentError::Disk)?;
         let mut copy = Some(self.copy(view, &source, limits).await?);
         failpoint(Failpoint::DefragmentCopied);
-        let defragmented = self.switch(&mut copy, source).await;
+        let defragmented = self.switch(&mut copy, source, limits).await;
         drop_on_blocking_thread(copy).await;
         Ok(Defragmented { before, after: defragmented? })
     }
 
-    /// Writes the recorded flushes to the copy and replaces the tables with it. Returns the size of the copy. After an
-    /// error `copy` may still contain the copy, for the caller to remove.
+    /// Brings the copy up to date and replaces the tables with it. Returns the size of the copy. After an error `copy`
+    /// may still contain the copy, for the caller to remove.
     async fn switch(
         self: &Arc<Self>,
         copy: &mut Option<Loaded>,
         source: Store,
+        limits: &DefragmentLimits,
     ) -> Result<u64, DefragmentError> {
-        for _ in 0..CATCH_UP_PASSES_MAX {
-            if self.catch_up(copy, &source).await? > 1 {
-                continue;
-            }
-            let Some(copy) = copy.take() else { return Err(DefragmentError::Ended) };
-            if copy.store.map_bytes() < source.map_bytes() {
-                return Err(DefragmentError::NoAddressSpace);
-            }
-            failpoint(Failpoint::DefragmentAsks);
-            let store = copy.store.clone();
-            self.put_in_place(source, copy).await?;
-            return store.bytes().map_err(DefragmentError::Disk);
+        // A copy that has to replay as much as the whole file holds would not be smaller.
+        let bytes_max = source.bytes().map_err(DefragmentError::Disk)?;
+        self.catch_up(copy, &source, limits, bytes_max).await?;
+        let Some(copy) = copy.take() else { return Err(DefragmentError::Ended) };
+        if copy.store.map_bytes() < source.map_bytes() {
+            return Err(DefragmentError::NoAddressSpace);
         }
-        Err(DefragmentError::Overtaken)
+        failpoint(Failpoint::DefragmentAsks);
+        let store = copy.store.clone();
+        self.put_in_place(source, copy, limits).await?;
+        store.bytes().map_err(DefragmentError::Disk)
     }
 
-    /// Opens a view of the tables and begins to record flushes, with no flush in between.
-    async fn begin_recording(
-        self: &Arc<Self>,
-        bytes_max: usize,
-    ) -> Result<(View, RecordingGuard), DefragmentError> {
+    /// Opens a view of the tables and holds compaction back, with no flush or compaction in between.
+    async fn begin_copy(self: &Arc<Self>) -> Result<(View, CopyGuard), DefragmentError> {
         let (done, result) = oneshot::channel();
         let begin = move |state: &Arc<Self>| {
             let view = state.check().and_then(|()| state.store())?.view()?;
-            let recording = RecordingGuard::begin(state, view.store(), bytes_max);
-            Ok((view, recording))
+            let running = CopyGuard::begin(state, &view);
+            Ok((view, running))
         };
         let sent = self.send_to_disk(FlushJob::Run(Arc::clone(self), replying(done, begin)));
         sent.map_err(|_| DefragmentError::Ended)?;
@@ -376,8 +378,8 @@ impl State {
     ) -> Result<Loaded, DefragmentError> {
         let DefragmentTuning { piece_bytes, bytes_per_second, .. } = limits.tuning;
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
-        let used = bytes.saturating_sub(free);
-        self.check_disk_space(limits, used)?;
+        self.check_disk_space(limits, bytes.saturating_sub(free))?;
+        let used_before = self.used();
         let dir = DraftDirectory { path: self.generations.draft(), _receiving: None };
         // The directories of states are numbered in ascending order, and a state can only replace one with a lower
         // number. So check for an incoming snapshot only now that the copy's directory has its number. A snapshot that
@@ -403,9 +405,9 @@ impl State {
                 break;
             }
             copied += length as u64;
-            // At the low rate, a copy of 4 GiB would be overtaken by writes of 0.5 MiB a second. So
-            // it pauses only while the recorded flushes, at their pace, would fill half of their room.
-            if self.flush_recorder.filled_part() * 2.0 <= copied as f64 / used as f64 {
+            // Each pause adds to the changes that have to be replayed, and to the history that is held back.
+            let is_far_ahead = self.used().saturating_sub(used_before) * LEAD_MIN <= copied;
+            if is_far_ahead && !self.is_space_scarce.load(Ordering::Relaxed) {
                 rate_limiter.after(length).await;
             }
             let is_enough = || match piece % SPACE_CHECK_PIECES {
@@ -430,13 +432,10 @@ impl State {
     fn check_copy(&self, source: &Store) -> Result<(), DefragmentError> {
         self.check().map_err(|_| DefragmentError::Ended)?;
         let now = self.store().map_err(|_| DefragmentError::Ended)?;
-        if !now.is(source) || self.flush_recorder.receiving.is_any() {
+        if !now.is(source) || self.receiving.is_any() {
             return Err(DefragmentError::Snapshot);
         }
-        self.flush_recorder.with_tail(|tail| match tail {
-            Some(tail) if tail.is_too_long() => Err(DefragmentError::Overtaken),
-            _ => Ok(()),
-        })
+        self.running_copy.check()
     }
 
     /// Fails if writing `bytes` more would leave less disk space than `limits.tuning.spare_bytes`, the reserve for the log.
@@ -455,26 +454,32 @@ impl State {
         }
     }
 
-    /// One pass of catching up: writes the flushes that are recorded so far to the copy, and returns their number.
+    /// Replays changes until the copy has reached the tables once. Gives up after `bytes_max`.
     async fn catch_up(
         self: &Arc<Self>,
         copy: &mut Option<Loaded>,
         source: &Store,
-    ) -> Result<usize, DefragmentError> {
-        let (mut flushes, mut left) = (0, usize::MAX);
-        while left > 0
-            && let Some((flush, behind)) = self.flush_recorder.next()?
-            && let Some(loaded) = copy.take()
-        {
-            // Flushes that are recorded during this pass are left for the next one.
-            left = left.min(behind + 1) - 1;
-            flushes += 1;
+        limits: &DefragmentLimits,
+        bytes_max: u64,
+    ) -> Result<(), DefragmentError> {
+        let (step_bytes, mut bytes) = (limits.tuning.replay_bytes, 0);
+        while let Some(loaded) = copy.take() {
             failpoint(Failpoint::DefragmentCatchesUp);
-            let write = move || write_next(&flush, &loaded.store).map(|()| loaded);
-            *copy = Some(on_blocking_thread(write).await?);
+            let (state, from) = (Arc::clone(self), source.clone());
+            let step = move || Ok((replay(&state, &from, &loaded.store, step_bytes)?, loaded));
+            let (replayed, loaded) = on_blocking_thread(step).await?;
+            *copy = Some(loaded);
             self.check_copy(source)?;
+            if replayed.is_complete {
+                break;
+            }
+            self.check_disk_space(limits, 0)?;
+            bytes += replayed.bytes as u64;
+            if bytes > bytes_max {
+                return Err(DefragmentError::Overtaken);
+            }
         }
-        Ok(flushes)
+        Ok(())
     }
 
     /// Asks the apply thread and the flush thread to replace the tables with the copy, and waits for the result.
@@ -482,10 +487,12 @@ impl State {
         self: &Arc<Self>,
         source: Store,
         copy: Loaded,
+        limits: &DefragmentLimits,
     ) -> Result<(), DefragmentError> {
         let (done, result) = oneshot::channel();
-        let original = source.clone();
-        let take_place = Box::new(move |state: &Arc<Self>| take_place(state, &original, copy));
+        let (original, step_bytes) = (source.clone(), limits.tuning.replay_bytes);
+        let take_place =
+            Box::new(move |state: &Arc<Self>| take_place(state, &original, copy, step_bytes));
         let work = ApplyJob::SwitchTables(
             Arc::clone(self),
             DefragmentedTables { source, take_place },

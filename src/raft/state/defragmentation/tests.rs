@@ -24,7 +24,7 @@ use std::task::Poll;
 impl State {
     /// Simulates a defragmentation in progress until the guard is dropped.
     pub(crate) fn pretend_to_defragment(self: &Arc<Self>) -> impl Sized + use<> {
-        RecordingGuard::begin(self, self.store().unwrap(), SHIPPED.tail_bytes)
+        CopyGuard::begin(self, &self.view().unwrap())
     }
 }
 
@@ -35,6 +35,7 @@ const SHIPPED: DefragmentTuning = Tuning::SHIPPED.defragmentation;
 const FAST: DefragmentLimits = DefragmentLimits::new(DefragmentTuning {
     free_bytes: 0,
     piece_bytes: 64 << 10,
+    replay_bytes: 64 << 10,
     bytes_per_second: NonZeroU64::new(1 << 40).unwrap(),
     ..SHIPPED
 });
@@ -183,7 +184,7 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
     for round in 0..3 {
         let from = 2000 + round * 300;
         state.flush().await.unwrap();
-        let (view, recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
+        let (view, running) = state.begin_copy().await.unwrap();
         let source = view.store();
         for part in 0..3 {
             apply_and_flush(&state, from + part * 50..from + part * 50 + 50).await;
@@ -193,12 +194,13 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
             copy.as_ref().unwrap().view().unwrap().applied().map(|at| at.index),
             Some(from - 1)
         );
-        assert_eq!(state.catch_up(&mut copy, &source).await.unwrap(), 3);
+        state.catch_up(&mut copy, &source, &FAST, u64::MAX).await.unwrap();
+        assert_eq!(copy.as_ref().unwrap().view().unwrap().hash(), source.view().unwrap().hash());
         apply_and_flush(&state, from + 150..from + 200).await;
         // These entries are flushed only after the tables are replaced.
         apply(&state, from + 200..from + 300);
-        state.put_in_place(source, copy.take().unwrap()).await.unwrap();
-        drop(recording);
+        state.put_in_place(source, copy.take().unwrap(), &FAST).await.unwrap();
+        drop(running);
         assert_eq!(content(&state), expected(from + 300).await);
         let tables = state.store().unwrap().view().unwrap();
         assert!(tables.applied().map(|at| at.index) >= Some(from + 199));
@@ -211,11 +213,11 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
 #[tokio::test]
 async fn entries_are_still_applied_while_the_defragmented_copy_replaces_the_tables() {
     let (dir, state) = with_free_pages().await;
-    let (view, _recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
+    let (view, _running) = state.begin_copy().await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
     let blocked = hold_flushing(&state);
-    let mut switch = Box::pin(state.put_in_place(source.clone(), copy));
+    let mut switch = Box::pin(state.put_in_place(source.clone(), copy, &FAST));
     assert!(futures::poll!(&mut switch).is_pending());
     apply(&state, 2000..2100);
     let mut settled = pin!(state.flush());
@@ -232,38 +234,86 @@ async fn entries_are_still_applied_while_the_defragmented_copy_replaces_the_tabl
 }
 
 #[tokio::test]
-async fn defragmentation_is_abandoned_if_too_much_is_written_meanwhile() {
+async fn a_copy_that_cannot_follow_the_writes_is_given_up() {
     let (dir, state) = with_free_pages().await;
-    let (view, recording) = state.begin_recording(10_000).await.unwrap();
+    let (view, running) = state.begin_copy().await.unwrap();
     let source = view.store();
-    for part in 0..20 {
-        apply_and_flush(&state, 2000 + part * 10..2010 + part * 10).await;
-    }
-    let recorded = state.flush_recorder.with_tail(|tail| tail.as_ref().unwrap().flushes.len());
-    assert_eq!(recorded, 0, "an abandoned recording takes no memory");
-    let copied = state.copy(view, &source, &FAST).await;
-    assert!(matches!(copied, Err(DefragmentError::Overtaken)), "{copied:?}");
-    drop((recording, source));
+    apply_and_flush(&state, 2000..2200).await;
+    let mut copy = Some(state.copy(view, &source, &FAST).await.unwrap());
+    let caught_up = state.catch_up(&mut copy, &source, &FAST, 100_000).await;
+    assert!(matches!(caught_up, Err(DefragmentError::Overtaken)), "{caught_up:?}");
+    drop((running, source, copy));
     assert_eq!(files(dir.path()), ["state-000001"]);
     state.defragment(&FAST).await.unwrap();
     check(dir.path(), state, 2200).await;
 }
 
 #[tokio::test]
-async fn a_copy_that_writes_would_overtake_at_its_rate_does_not_pause() {
+async fn a_copy_does_not_pause_while_the_tables_grow_fast() {
     let (dir, state) = with_free_pages().await;
-    let (view, recording) = state.begin_recording(1 << 20).await.unwrap();
-    let mut next = 2000;
-    while state.flush_recorder.filled_part() < 0.6 {
-        apply_and_flush(&state, next..next + 1).await;
-        next += 1;
-    }
+    let (view, running) = state.begin_copy().await.unwrap();
     let tuning = DefragmentTuning { bytes_per_second: NonZeroU64::MIN, ..FAST.tuning };
     let (source, slow) = (view.store(), DefragmentLimits::new(tuning));
-    let copy = tokio::time::timeout(LONG, state.copy(view, &source, &slow)).await.unwrap();
-    state.switch(&mut Some(copy.unwrap()), source).await.unwrap();
-    drop(recording);
-    check(dir.path(), state, next).await;
+    let mut copy = Box::pin(state.copy(view, &source, &slow));
+    assert!(futures::poll!(&mut copy).is_pending());
+    apply_and_flush(&state, 2000..2400).await;
+    let copy = tokio::time::timeout(LONG, copy).await.unwrap();
+    state.switch(&mut Some(copy.unwrap()), source, &FAST).await.unwrap();
+    drop(running);
+    check(dir.path(), state, 2400).await;
+}
+
+/// Overwrites a key three times from the index `first` on, and compacts all history.
+async fn overwrite_and_compact(state: &Arc<State>, first: u64) {
+    let put = |index| op_entry(index, Op::put("k", vec![7; 5000]));
+    state.apply_for_test(&Vec::from_iter((first..first + 3).map(put)));
+    state.apply_for_test(&[entry_of(first + 3, Command::Compact(state.progress().revision))]);
+    state.flush().await.unwrap();
+}
+
+#[tokio::test]
+async fn compaction_waits_for_the_copy_while_there_is_space_or_writes_are_refused() {
+    let (_dir, state) = with_free_pages().await;
+    let (view, running) = state.begin_copy().await.unwrap();
+    let source = view.store();
+    let mut copy = Some(state.copy(view, &source, &FAST).await.unwrap());
+    overwrite_and_compact(&state, 2000).await;
+    let used = state.used();
+    assert!(!state.compact_step(1 << 20).await.unwrap().0);
+
+    state.is_space_scarce.store(true, Ordering::Relaxed);
+    state.apply_for_test(&[entry_of(2004, Command::SpaceAlarm { is_raised: true })]);
+    assert!(!state.compact_step(1 << 20).await.unwrap().0);
+    assert_eq!(state.used(), used);
+
+    state.switch(&mut copy, source, &FAST).await.unwrap();
+    drop(running);
+    let copied = state.used();
+    while !state.compact_step(1000).await.unwrap().0 {}
+    assert!(state.used() < copied);
+    state.store().unwrap().view().unwrap().verify().unwrap();
+}
+
+#[tokio::test]
+async fn near_the_quota_compaction_goes_on_and_ends_a_copy_whose_history_it_removes() {
+    let (dir, state) = with_free_pages().await;
+    let (view, running) = state.begin_copy().await.unwrap();
+    let source = view.store();
+    let mut copy = Some(state.copy(view, &source, &FAST).await.unwrap());
+    state.is_space_scarce.store(true, Ordering::Relaxed);
+
+    state.apply_for_test(&[entry_of(2000, Command::Compact(state.progress().revision))]);
+    state.flush().await.unwrap();
+    while !state.compact_step(1000).await.unwrap().0 {}
+    state.catch_up(&mut copy, &source, &FAST, u64::MAX).await.unwrap();
+
+    overwrite_and_compact(&state, 2001).await;
+    while !state.compact_step(1000).await.unwrap().0 {}
+    let switched = state.switch(&mut copy, source, &FAST).await;
+    assert!(matches!(switched, Err(DefragmentError::HistoryRemoved)), "{switched:?}");
+    drop((running, copy));
+    assert_eq!(files(dir.path()), ["state-000001"]);
+    state.defragment(&FAST).await.unwrap();
 }
 
 #[tokio::test]
@@ -335,13 +385,13 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
 #[tokio::test]
 async fn readers_keep_the_old_tables_if_the_member_fails_while_they_are_replaced() {
     let (dir, state) = with_free_pages().await;
-    let (view, _recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
+    let (view, _running) = state.begin_copy().await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
     // Block each of the two threads in turn, so that the member fails after the flush thread has made the copy current,
     // but before the apply thread shows the copy to readers.
     let flush_blocked = hold_flushing(&state);
-    let mut switch = Box::pin(state.put_in_place(source.clone(), copy));
+    let mut switch = Box::pin(state.put_in_place(source.clone(), copy, &FAST));
     assert!(futures::poll!(&mut switch).is_pending());
     state.in_order(|_| Ok(())).await.unwrap();
     let apply_blocked = hold_applying(&state);
@@ -378,14 +428,14 @@ async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_insta
     drop(draft);
 
     // A snapshot is installed between the copy and the replacement of the tables.
-    let (view, recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
+    let (view, running) = state.begin_copy().await.unwrap();
     let source = view.store();
     let copied = state.copy(view, &source, &FAST).await.unwrap();
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
     state.swap(installed).await.unwrap();
-    let refused = state.put_in_place(source.clone(), copied).await;
+    let refused = state.put_in_place(source.clone(), copied, &FAST).await;
     assert!(matches!(refused, Err(DefragmentError::Snapshot)), "{refused:?}");
-    drop((recording, source));
+    drop((running, source));
     assert!(state.store().unwrap().is(&state.view().unwrap().store()));
 
     // A snapshot is received but not installed yet, so defragmentation must refuse. The copy would get a higher
@@ -442,7 +492,7 @@ async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
         });
         let defragmented = defragmented.await;
         drop(defragmenting);
-        assert!(state.flush_recorder.with_tail(|tail| tail.is_none()));
+        assert!(!state.is_defragmenting());
         apply(&state, upto..upto + 10);
         upto += 10;
         if let Some(defragmented) = defragmented {
@@ -459,13 +509,13 @@ async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
 #[tokio::test]
 async fn the_old_tables_stay_in_use_if_the_member_stops_during_defragmentation() {
     let (dir, state) = with_free_pages().await;
-    let (view, recording) = state.begin_recording(SHIPPED.tail_bytes).await.unwrap();
+    let (view, running) = state.begin_copy().await.unwrap();
     let source = view.store();
     let copied = state.copy(view, &source, &FAST).await.unwrap();
     state.abandon();
-    let refused = state.put_in_place(source.clone(), copied).await;
+    let refused = state.put_in_place(source.clone(), copied, &FAST).await;
     assert!(matches!(refused, Err(DefragmentError::Ended)));
-    drop((recording, source, state));
+    drop((running, source, state));
     let generations = Generations::open(dir.path()).unwrap();
     assert_eq!(generations.current(), dir.path().join("state-000001"));
 }

@@ -20,7 +20,7 @@
 //!   state is dropped, so a permanent reference would keep both the state and the threads alive for ever.
 
 use super::draft::Loaded;
-use super::flush_recorder::DefragmentError;
+use super::running_copy::DefragmentError;
 use super::{QUEUE_UNITS, State};
 use crate::api::Applied;
 use crate::error::{Fault, Reason};
@@ -40,8 +40,8 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-/// The size at which a memtable is flushed, in bytes.
-pub(crate) const FLUSH_BYTES: usize = 32 << 20;
+/// The size at which a memtable is flushed, in bytes. LMDB keeps the memory for the pages of its largest flush.
+pub(crate) const FLUSH_BYTES: usize = 16 << 20;
 
 /// How many entries are applied at once, before the size of the memtable is checked.
 const GROUP_ENTRIES: usize = 256;
@@ -585,7 +585,7 @@ pub(super) fn flush(jobs: Vec<FlushJob>) {
                 match written {
                     Ok(()) => {
                         let recent = flush.take_recent();
-                        state.flush_recorder.note(flush);
+                        drop(flush);
                         // Ignore a failed send: the apply thread has ended, and no longer needs the result.
                         drop(state.send(ApplyJob::Flushed(Arc::clone(&state), generation, recent)));
                     }

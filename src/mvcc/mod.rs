@@ -117,7 +117,7 @@ pub(crate) use policy::StoredUser;
 pub(crate) use read::{LISTED_KEY_BYTES, StoredLease};
 pub(crate) use records::LogPosition;
 pub(crate) use renumber::{RestoredOutline, RestoredState};
-pub(crate) use replay::Replayed;
+pub(crate) use replay::ReplayStep;
 pub(crate) use restore::Restorer;
 pub(crate) use rights::Rights;
 pub(crate) use snapshot::{ANOTHER_VERSION, LoadError, SnapshotLoader, SnapshotReader};

@@ -2,8 +2,8 @@
 //!
 //! The source's history has every change that the copy lacks, so nothing is kept in memory for the
 //! copy, however long it has taken. A step reads the next changes into a memtable, and writes them as
-//! a flush does. Leases, clients and the rows of `meta` have no history. They are few, so the step
-//! that reaches the end of the history compares them with those of the source.
+//! a flush does. Leases, clients and the rows of `meta` have no history. So the step that
+//! reaches the end of the history compares all of them with those of the source.
 //!
 //! Invariants
 //! - The source must not delete compacted changes that the copy lacks. If it has, the step fails.
@@ -21,6 +21,15 @@ use crate::fault::{Mutant, mutant};
 use heed::{RoTxn, RwTxn};
 use std::ops::Bound;
 
+/// The parameters of [`Store::replay_step`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplayStep {
+    /// About how much memory the changes of one step may take.
+    pub(crate) bytes_max: usize,
+    /// The seed of the memtable. A client that knew it could choose keys that collide.
+    pub(crate) seed: u64,
+}
+
 /// The result of [`Store::replay_step`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replayed {
@@ -31,8 +40,8 @@ pub(crate) struct Replayed {
 }
 
 impl Store {
-    /// Writes about `bytes_max` of the changes that `source` has and this copy lacks, in one transaction.
-    pub(crate) fn replay_step(&self, source: &Self, bytes_max: usize) -> Result<Replayed, Fault> {
+    /// Writes the next changes that `source` has and this copy lacks, in one transaction.
+    pub(crate) fn replay_step(&self, source: &Self, step: ReplayStep) -> Result<Replayed, Fault> {
         let (from, mut txn) = (source.writers_txn()?, self.env.write_txn()?);
         let own: Head = self.tables.meta(&txn)?;
         // The head lags behind the history until a step is complete, and a new state has no history.
@@ -40,8 +49,8 @@ impl Store {
         let start = Position::start_of(own.revision);
         let last = last.map_or(start, |last| last.max(start));
 
-        let memtable = Memtable::new(0, 0);
-        let is_complete = source.read_changes(&from, last, &memtable, bytes_max)?;
+        let memtable = Memtable::new(step.seed, 0);
+        let is_complete = source.read_changes(&from, last, &memtable, step.bytes_max)?;
         let head: Head = source.tables.meta(&from)?;
         let mut deferred = DeferredRows::clone(&self.pending.deferred.load());
         write_memtable(&mut txn, self.tables, &memtable, &head, &mut deferred)?;

@@ -3,7 +3,7 @@
 use super::kit::{MAP_BYTES, open};
 use super::snapshots;
 use crate::mvcc::fuzz::tape::Tape;
-use crate::mvcc::{CommittedEntry, Core, Flush, RecentFlushes, Store, View};
+use crate::mvcc::{CommittedEntry, Core, Flush, RecentFlushes, ReplayStep, Store, View};
 use std::sync::Arc;
 
 /// A state machine whose tables on disk can lag behind the entries that it has applied in memory.
@@ -53,7 +53,8 @@ impl Lazy {
             self.copy = tape.once_in(3).then(|| snapshots::copy(source.view().unwrap(), 1 << 20));
             return;
         };
-        let replayed = copy.replay_step(&source, 1 + 500 * tape.below(4)).unwrap();
+        let step = ReplayStep { bytes_max: 1 + 500 * tape.below(4), seed: 9 };
+        let replayed = copy.replay_step(&source, step).unwrap();
         if replayed.is_complete && !self.core.is_flushing() && tape.once_in(2) {
             assert!(copy.has_state_of(&source).unwrap());
             let (dir, copy) = self.copy.take().unwrap();

@@ -15,13 +15,14 @@
 //! In a large table, the cost of each row falls with the number of rows that are removed together. So while the group
 //! writes fast, the member first collects about as many compacted changes as it has keys.
 //!
+//! Nothing is removed during a [defragmentation](super::defragmentation), whose copy catches up from the history.
+//!
 //! No progress is stored. Compacted history is at the front of the tables, so a restarted member looks for it there.
 //!
 //! Invariant: as long as there are pauses, each step occupies the flush thread for only a few milliseconds, whatever
 //! the rows contain.
 
 use super::State;
-use super::running_copy::SpaceNeed;
 use super::threads::{FlushJob, replying};
 use crate::error::Fault;
 use crate::fault::{Failpoint, failpoint};
@@ -88,9 +89,8 @@ pub(crate) fn compact_in_steps(state: Arc<State>) -> BoxFuture<'static, ()> {
             let mut step_size = StepSize::new();
             loop {
                 while is_worth_waiting(&state).await {}
-                while !state.may_compact() {
-                    sleep(tuning().defragmentation.look_every).await;
-                }
+                // This cannot fail, because `state` has the sender.
+                _ = state.is_copying.subscribe().wait_for(|is_copying| !is_copying).await;
                 // An error needs no report here: the operation that failed has already reported its
                 // fault.
                 let Ok((is_done, took)) = state.compact_step(step_size.rows).await else { return };
@@ -126,19 +126,6 @@ async fn is_worth_waiting(state: &State) -> bool {
 }
 
 impl State {
-    /// Whether compacted history may be removed now. A defragmentation catches up from the history.
-    fn may_compact(&self) -> bool {
-        // After a shutdown, the step reports the cause.
-        let Ok(version) = self.version() else { return true };
-        let need = match (version.is_short_of_room(), self.is_space_scarce.load(Ordering::Relaxed))
-        {
-            (true, _) => SpaceNeed::Now,
-            (false, true) => SpaceNeed::Soon,
-            (false, false) => SpaceNeed::None,
-        };
-        self.running_copy.admits_compaction(version.compact_revision(), need)
-    }
-
     /// Writes some deferred rows to their table. Returns whether none are left, and how long that took.
     pub(crate) async fn write_deferred(self: &Arc<Self>) -> Result<(bool, Duration), Fault> {
         self.run_step(Store::write_deferred).await
@@ -153,7 +140,7 @@ impl State {
         let state = Arc::clone(self);
         self.run_step(move |store| {
             // A defragmentation begins on this thread too, perhaps while this step has waited.
-            if !state.may_compact() {
+            if state.is_defragmenting() {
                 return Ok(false);
             }
             failpoint(Failpoint::CompactStep);

@@ -21,7 +21,7 @@
 //! | [`journal`] | notes what the anchor has to save |
 //! | [`unsaved`] | holds readers back until the anchor has saved what they would see |
 //! | [`compaction`] | removes compacted history from the tables |
-//! | [`defragmentation`], [`running_copy`] | replace the tables with a smaller copy |
+//! | [`defragmentation`], [`defragment_error`] | replace the tables with a smaller copy |
 //! | [`draft`], [`files`] | build a new state beside the current one, and switch to it |
 //! | [`hash_checkpoints`] | the hashes of the state at certain log indexes, and the rule that finds a diverged member |
 //! | [`full_scan`] | reads all rows of this member once a day |
@@ -43,6 +43,7 @@
 
 pub(crate) mod compaction;
 mod damage;
+mod defragment_error;
 pub(crate) mod defragmentation;
 pub(crate) mod draft;
 mod files;
@@ -51,7 +52,6 @@ pub(crate) mod hash_checkpoints;
 pub(crate) mod journal;
 mod repair_sources;
 pub(crate) mod running_backups;
-mod running_copy;
 pub(crate) mod state_machine;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -82,7 +82,6 @@ use draft::{Draft, DraftDirectory, Loaded};
 use hash_checkpoints::{HashCheckpoints, HashReport};
 use repair_sources::RepairSources;
 use running_backups::Backups;
-use running_copy::RunningCopy;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -141,7 +140,8 @@ pub(crate) struct State {
     /// keep the data directory open.
     version: ArcSwapOption<StateVersion>,
     generations: Generations,
-    running_copy: RunningCopy,
+    /// Whether a defragmentation runs. Compaction waits meanwhile.
+    is_copying: watch::Sender<bool>,
     /// Counts snapshots that are being received or installed.
     receiving: TransferCounter,
     compaction: CompactionSignal,
@@ -172,7 +172,7 @@ pub(crate) struct State {
     /// While the log exceeds `log_bytes_max`: the index up to which it is purged, even if a follower still needs the
     /// entries. Otherwise 0.
     pub(crate) log_cut: AtomicU64,
-    /// Whether writes are refused for lack of space, or soon will be. Compaction then makes no pauses.
+    /// Whether writes are refused for lack of space, or soon will be. Compaction then makes no pauses between its steps.
     pub(crate) is_space_scarce: AtomicBool,
     /// The disk space that a test simulates.
     #[cfg(test)]
@@ -239,7 +239,7 @@ impl State {
             unsaved: unsaved::UnsavedChanges::new(&version),
             version: ArcSwapOption::from_pointee(version),
             generations,
-            running_copy: RunningCopy::default(),
+            is_copying: watch::Sender::new(false),
             receiving: TransferCounter::default(),
             compaction: CompactionSignal::default(),
             scan_requested: Notify::new(),

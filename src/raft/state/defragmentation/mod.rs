@@ -29,33 +29,40 @@
 //! If anything fails before `CURRENT` names the copy, only the copy is lost.
 //!
 //! Invariants
-//! - No change is missing in the copy: from T on, compaction removes none that the copy lacks, or gives the copy up.
+//! - No change is missing in the copy: compaction waits from T on. If space is scarce and compaction would free
+//!   much of it, the member aborts the defragmentation.
 //! - No flush is in progress when the tables are replaced, so the memtable continues on top of the copy.
 //! - The copy is on the disk before `CURRENT` names it, because the log may be purged up to the copy's last entry.
 //! - The copy has no entry that the log lacks after a crash: each flush waits until the log has its entries on the
 //!   disk.
 //! - If replacing `CURRENT` fails, it may name either file, and the member stops.
-//! - Writes never wait for the copy to catch up. If they are faster, the member aborts the defragmentation.
+//! - Writes never wait for the copy to catch up. If they are faster, or the old file grows too much because
+//!   the copy's read keeps its pages from being reused, the member aborts the defragmentation.
 
 use super::State;
+use super::defragment_error::DefragmentError;
 use super::draft::{Draft, DraftDirectory, Loaded};
-use super::running_copy::DefragmentError;
 use super::threads::{ApplyJob, DefragmentedTables, FlushJob, replying};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::ScanMarker;
-use crate::mvcc::{Generations, LoadError, Replayed, SnapshotLoader, SnapshotReader, Store, View};
+use crate::mvcc::{
+    Generations, LoadError, ReplayStep, SnapshotLoader, SnapshotReader, Store, View,
+};
 use crate::raft::cadence::Cadence;
 use crate::raft::rate_limit::RateLimiter;
 use crate::raft::{random_part_of, run_blocking};
 use crate::tuning::{DefragmentTuning, tuning};
+use crate::util::backoff::random;
 use futures::future::BoxFuture;
+use held_history::HeldHistory;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+mod held_history;
 #[cfg(test)]
 mod tests;
 
@@ -77,6 +84,10 @@ pub(crate) struct DefragmentLimits {
 impl DefragmentLimits {
     const fn new(tuning: DefragmentTuning) -> Self {
         Self { tuning, map_bytes: None, disk_left: Generations::free_bytes }
+    }
+
+    fn replay_step(&self) -> ReplayStep {
+        ReplayStep { bytes_max: self.tuning.replay_bytes, seed: random() }
     }
 
     /// Whether a file should be defragmented, given its size (`bytes`) and its unused bytes (`free`).
@@ -101,26 +112,26 @@ impl Defragmented {
     }
 }
 
-/// While this guard exists, compaction keeps the history that the copy needs.
+/// While this guard exists, compaction waits, so that the history has all changes that the copy lacks.
 #[derive(Debug)]
 struct CopyGuard(Arc<State>);
 
 impl CopyGuard {
-    fn begin(state: &Arc<State>, tables: &View) -> Self {
-        state.running_copy.begin(tables.revision());
+    fn begin(state: &Arc<State>) -> Self {
+        state.is_copying.send_replace(true);
         Self(Arc::clone(state))
     }
 }
 
 impl Drop for CopyGuard {
     fn drop(&mut self) {
-        self.0.running_copy.end();
+        self.0.is_copying.send_replace(false);
     }
 }
 
 /// Damaged rows abort the defragmentation, but do not stop the member. `defragment_when_needed` then requests a check
 /// of all rows, which decides whether the member has to stop.
-const DAMAGED: DefragmentError = DefragmentError::Differs("rows of the tables are damaged");
+const DAMAGED: DefragmentError = DefragmentError::Differs("rows are damaged");
 
 /// A defragmentation in progress: the reader of the current tables, and the new state into which their rows are
 /// written.
@@ -160,16 +171,16 @@ fn take_place(
     state: &State,
     source: &Store,
     copy: Loaded,
-    step_bytes: usize,
+    step: ReplayStep,
 ) -> Result<Store, DefragmentError> {
     let Loaded { store, dir } = copy;
     state.check().map_err(|_| DefragmentError::Ended)?;
     failpoint(Failpoint::DefragmentSwitches);
     // If the defragmentation was dropped, the history is no longer kept for it.
-    if !state.running_copy.exists() {
+    if !state.is_defragmenting() {
         return Err(DefragmentError::Ended);
     }
-    while !replay(state, source, &store, step_bytes)?.is_complete {}
+    while !store.replay_step(source, step).map_err(aborted)?.is_complete {}
     sync_copy(&store)?;
     failpoint(Failpoint::DefragmentSynced);
     // The comparison reads both files, so damage that it finds may be in the copy. `elsewhere` marks the fault as not
@@ -180,7 +191,7 @@ fn take_place(
         is_same = true;
     }
     if !is_same {
-        return Err(DefragmentError::Differs("their revisions or log positions differ"));
+        return Err(DefragmentError::Differs("their numbers of rows or newest changes differ"));
     }
     let _mine = state.lock_for_change().map_err(|fault| ended(state, fault))?;
     let prepared = state.generations.prepare(&dir.path).map_err(DefragmentError::Disk)?;
@@ -199,18 +210,9 @@ fn sync_copy(copy: &Store) -> Result<(), DefragmentError> {
     copy.force_sync().map_err(DefragmentError::Disk)
 }
 
-/// Writes the next changes of `source` to the copy.
-fn replay(
-    state: &State,
-    source: &Store,
-    copy: &Store,
-    bytes_max: usize,
-) -> Result<Replayed, DefragmentError> {
-    let replayed = copy.replay_step(source, bytes_max);
-    // Check afterwards, because rows that compaction has removed look like damage.
-    state.running_copy.check()?;
-    replayed
-        .map_err(|fault| if fault.is_of_tables() { DAMAGED } else { DefragmentError::Disk(fault) })
+/// The error for a fault that ends only the copy.
+fn aborted(fault: Fault) -> DefragmentError {
+    if fault.is_of_tables() { DAMAGED } else { DefragmentError::Disk(fault) }
 }
 
 /// The background task that defragments the file when needed, and removes old files when their last reader has ended.
@@ -300,7 +302,7 @@ impl State {
 
     /// Whether a defragmentation is in progress. If so, part of the used disk space will be free again soon.
     pub(crate) fn is_defragmenting(&self) -> bool {
-        self.running_copy.exists()
+        *self.is_copying.borrow()
     }
 
     /// Keeps removing replaced files, without defragmenting again, until this member ends.
@@ -356,8 +358,7 @@ impl State {
         let (done, result) = oneshot::channel();
         let begin = move |state: &Arc<Self>| {
             let view = state.check().and_then(|()| state.store())?.view()?;
-            let running = CopyGuard::begin(state, &view);
-            Ok((view, running))
+            Ok((view, CopyGuard::begin(state)))
         };
         let sent = self.send_to_disk(FlushJob::Run(Arc::clone(self), replying(done, begin)));
         sent.map_err(|_| DefragmentError::Ended)?;
@@ -379,7 +380,8 @@ impl State {
         let DefragmentTuning { piece_bytes, bytes_per_second, .. } = limits.tuning;
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
         self.check_disk_space(limits, bytes.saturating_sub(free))?;
-        let used_before = self.used();
+        let (used_before, mut held) = (self.used(), HeldHistory::new());
+        let file_max = self.file_max(source).map_err(DefragmentError::Disk)?;
         let dir = DraftDirectory { path: self.generations.draft(), _receiving: None };
         // The directories of states are numbered in ascending order, and a state can only replace one with a lower
         // number. So check for an incoming snapshot only now that the copy's directory has its number. A snapshot that
@@ -410,11 +412,17 @@ impl State {
             if is_far_ahead && !self.is_space_scarce.load(Ordering::Relaxed) {
                 rate_limiter.after(length).await;
             }
-            let is_enough = || match piece % SPACE_CHECK_PIECES {
-                0 => self.check_disk_space(limits, 0),
-                _ => Ok(()),
+            let check = async {
+                self.check_copy(source)?;
+                if source.bytes().map_err(DefragmentError::Disk)? > file_max {
+                    return Err(DefragmentError::Overtaken);
+                }
+                if piece % SPACE_CHECK_PIECES == 0 {
+                    self.check_disk_space(limits, 0)?;
+                }
+                self.check_history(source, &mut held).await
             };
-            if let Err(why) = self.check_copy(source).and_then(|()| is_enough()) {
+            if let Err(why) = check.await {
                 drop_on_blocking_thread(copying).await;
                 return Err(why);
             }
@@ -435,7 +443,27 @@ impl State {
         if !now.is(source) || self.receiving.is_any() {
             return Err(DefragmentError::Snapshot);
         }
-        self.running_copy.check()
+        Ok(())
+    }
+
+    /// Fails if the copy keeps compaction from freeing space that writes need.
+    async fn check_history(
+        &self,
+        source: &Store,
+        held: &mut HeldHistory,
+    ) -> Result<(), DefragmentError> {
+        if !self.is_space_scarce.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let compacted = self.version().map_err(|_| DefragmentError::Ended)?.compact_revision();
+        let used = self.used();
+        if held.is_outdated(compacted) {
+            let (known, source) = (*held, source.clone());
+            let measure =
+                move || known.measured(&source.view().map_err(aborted)?, used).map_err(aborted);
+            *held = on_blocking_thread(measure).await?;
+        }
+        if held.is_large(used) { Err(DefragmentError::CompactionNeeded) } else { Ok(()) }
     }
 
     /// Fails if writing `bytes` more would leave less disk space than `limits.tuning.spare_bytes`, the reserve for the log.
@@ -462,18 +490,20 @@ impl State {
         limits: &DefragmentLimits,
         bytes_max: u64,
     ) -> Result<(), DefragmentError> {
-        let (step_bytes, mut bytes) = (limits.tuning.replay_bytes, 0);
+        let (step, mut held, mut bytes) = (limits.replay_step(), HeldHistory::new(), 0);
         while let Some(loaded) = copy.take() {
             failpoint(Failpoint::DefragmentCatchesUp);
-            let (state, from) = (Arc::clone(self), source.clone());
-            let step = move || Ok((replay(&state, &from, &loaded.store, step_bytes)?, loaded));
-            let (replayed, loaded) = on_blocking_thread(step).await?;
+            let from = source.clone();
+            let replay =
+                move || Ok((loaded.store.replay_step(&from, step).map_err(aborted)?, loaded));
+            let (replayed, loaded) = on_blocking_thread(replay).await?;
             *copy = Some(loaded);
             self.check_copy(source)?;
             if replayed.is_complete {
                 break;
             }
             self.check_disk_space(limits, 0)?;
+            self.check_history(source, &mut held).await?;
             bytes += replayed.bytes as u64;
             if bytes > bytes_max {
                 return Err(DefragmentError::Overtaken);
@@ -490,9 +520,9 @@ impl State {
         limits: &DefragmentLimits,
     ) -> Result<(), DefragmentError> {
         let (done, result) = oneshot::channel();
-        let (original, step_bytes) = (source.clone(), limits.tuning.replay_bytes);
+        let (original, step) = (source.clone(), limits.replay_step());
         let take_place =
-            Box::new(move |state: &Arc<Self>| take_place(state, &original, copy, step_bytes));
+            Box::new(move |state: &Arc<Self>| take_place(state, &original, copy, step));
         let work = ApplyJob::SwitchTables(
             Arc::clone(self),
             DefragmentedTables { source, take_place },

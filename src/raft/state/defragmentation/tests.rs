@@ -24,7 +24,7 @@ use std::task::Poll;
 impl State {
     /// Simulates a defragmentation in progress until the guard is dropped.
     pub(crate) fn pretend_to_defragment(self: &Arc<Self>) -> impl Sized + use<> {
-        CopyGuard::begin(self, &self.view().unwrap())
+        CopyGuard::begin(self)
     }
 }
 
@@ -263,57 +263,75 @@ async fn a_copy_does_not_pause_while_the_tables_grow_fast() {
     check(dir.path(), state, 2400).await;
 }
 
-/// Overwrites a key three times from the index `first` on, and compacts all history.
-async fn overwrite_and_compact(state: &Arc<State>, first: u64) {
-    let put = |index| op_entry(index, Op::put("k", vec![7; 5000]));
-    state.apply_for_test(&Vec::from_iter((first..first + 3).map(put)));
-    state.apply_for_test(&[entry_of(first + 3, Command::Compact(state.progress().revision))]);
+/// Applies `ops` from the index `first` on, compacts all history, and returns the next index.
+async fn write_and_compact(state: &Arc<State>, first: u64, ops: Vec<Op>) -> u64 {
+    let next = first + ops.len() as u64;
+    state.apply_for_test(&Vec::from_iter((first..).zip(ops).map(|(at, op)| op_entry(at, op))));
+    state.apply_for_test(&[entry_of(next, Command::Compact(state.progress().revision))]);
     state.flush().await.unwrap();
+    next + 1
 }
 
 #[tokio::test]
-async fn compaction_waits_for_the_copy_while_there_is_space_or_writes_are_refused() {
+async fn compaction_waits_for_the_copy() {
     let (_dir, state) = with_free_pages().await;
     let (view, running) = state.begin_copy().await.unwrap();
     let source = view.store();
     let mut copy = Some(state.copy(view, &source, &FAST).await.unwrap());
-    overwrite_and_compact(&state, 2000).await;
+    write_and_compact(&state, 2000, vec![Op::put("k", vec![7; 5000]); 3]).await;
+    let mut tasks = tokio::task::JoinSet::new();
+    tasks.spawn(crate::raft::state::compaction::compact_in_steps(Arc::clone(&state)));
     let used = state.used();
-    assert!(!state.compact_step(1 << 20).await.unwrap().0);
-
-    state.is_space_scarce.store(true, Ordering::Relaxed);
-    state.apply_for_test(&[entry_of(2004, Command::SpaceAlarm { is_raised: true })]);
     assert!(!state.compact_step(1 << 20).await.unwrap().0);
     assert_eq!(state.used(), used);
 
     state.switch(&mut copy, source, &FAST).await.unwrap();
-    drop(running);
     let copied = state.used();
-    while !state.compact_step(1000).await.unwrap().0 {}
+    drop(running);
+    let is_compacted = async {
+        while state.has_history_to_remove() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(LONG, is_compacted).await.expect("compaction goes on");
     assert!(state.used() < copied);
     state.store().unwrap().view().unwrap().verify().unwrap();
 }
 
 #[tokio::test]
-async fn near_the_quota_compaction_goes_on_and_ends_a_copy_whose_history_it_removes() {
+async fn when_space_is_scarce_the_copy_gives_way_only_to_a_compaction_that_frees_much() {
     let (dir, state) = with_free_pages().await;
-    let (view, running) = state.begin_copy().await.unwrap();
-    let source = view.store();
-    let mut copy = Some(state.copy(view, &source, &FAST).await.unwrap());
+    let fill = (0..200).map(|number| Op::put(format!("m{number}"), vec![7; 10_000]));
+    let next = write_and_compact(&state, 2000, fill.collect()).await;
+    while !state.compact_step(1000).await.unwrap().0 {}
     state.is_space_scarce.store(true, Ordering::Relaxed);
 
-    state.apply_for_test(&[entry_of(2000, Command::Compact(state.progress().revision))]);
-    state.flush().await.unwrap();
-    while !state.compact_step(1000).await.unwrap().0 {}
-    state.catch_up(&mut copy, &source, &FAST, u64::MAX).await.unwrap();
-
-    overwrite_and_compact(&state, 2001).await;
-    while !state.compact_step(1000).await.unwrap().0 {}
-    let switched = state.switch(&mut copy, source, &FAST).await;
-    assert!(matches!(switched, Err(DefragmentError::HistoryRemoved)), "{switched:?}");
-    drop((running, copy));
-    assert_eq!(files(dir.path()), ["state-000001"]);
+    let next = write_and_compact(&state, next, vec![Op::put("k", "v"); 20]).await;
     state.defragment(&FAST).await.unwrap();
+
+    let (view, running) = state.begin_copy().await.unwrap();
+    let source = view.store();
+    write_and_compact(&state, next, vec![Op::delete("m1".."m2"), Op::put("k", "v")]).await;
+    let copied = state.copy(view, &source, &FAST).await;
+    assert!(matches!(copied, Err(DefragmentError::CompactionNeeded)), "{copied:?}");
+    drop((running, source));
+    assert!(!files(dir.path()).contains(&"state-000003".to_owned()));
+}
+
+#[tokio::test]
+async fn a_copy_is_given_up_before_its_read_makes_the_old_file_fill_the_disk() {
+    let (_dir, state) = with_free_pages().await;
+    let bytes = state.store().unwrap().bytes().unwrap();
+    *state.pretended.lock().unwrap() = Some(crate::lmdb::DiskSpace { left: 1 << 20, all: 1 << 30 });
+    let (view, _running) = state.begin_copy().await.unwrap();
+    let (source, tuning) = (view.store(), DefragmentTuning { spare_bytes: 0, ..FAST.tuning });
+    let limits = DefragmentLimits::new(tuning);
+    let mut copy = Box::pin(state.copy(view, &source, &limits));
+    assert!(futures::poll!(&mut copy).is_pending());
+    let puts = vec![Op::put("k", vec![7; 500_000]); (bytes / 250_000 + 4) as usize];
+    write_and_compact(&state, 2000, puts).await;
+    let copied = copy.await;
+    assert!(matches!(copied, Err(DefragmentError::Overtaken)), "{copied:?}");
 }
 
 #[tokio::test]

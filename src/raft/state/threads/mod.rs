@@ -19,8 +19,8 @@
 //! - The threads do not keep a reference to the [`State`]; each job carries its own. The threads end only when the
 //!   state is dropped, so a permanent reference would keep both the state and the threads alive for ever.
 
+use super::defragment_error::DefragmentError;
 use super::draft::Loaded;
-use super::running_copy::DefragmentError;
 use super::{QUEUE_UNITS, State};
 use crate::api::Applied;
 use crate::error::{Fault, Reason};

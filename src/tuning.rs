@@ -182,7 +182,7 @@ impl Tuning {
         watch_quiet_time: Duration::from_millis(100),
         watch_range_bytes_max: 128 << 20,
         snapshot_chunk_bytes: 512 << 10,
-        apply_bytes: 8 << 20,
+        apply_bytes: 4 << 20,
         snapshot_retry_pause: Duration::from_secs(10),
         backup_idle: Duration::from_secs(30),
         disk_recovered_after: Duration::from_secs(10),

@@ -95,7 +95,7 @@ use tokio::time::Instant;
 use watches::{WatchRegistry, WatchStreams, WatchedState};
 
 /// The size of the queue of entries that wait to be applied, in kilobytes.
-const QUEUE_UNITS: u32 = 32 << 10;
+const QUEUE_UNITS: u32 = 16 << 10;
 
 /// How far this member has applied the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -256,12 +256,11 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
     let (_dir, state) = empty_state();
     let value = Bytes::from(vec![7; 1 << 20]);
     let large = |index| op_entry(index, Op::put("k", value.clone()));
-    // `most` is how many entries of 1 MiB fit into memory: two memtables and a full queue. Each memtable can exceed
-    // `FLUSH_BYTES` by the size of the queue, because the apply thread can apply the whole queue at once.
-    let queue = u64::from(QUEUE_UNITS) >> 10;
-    let most = 2 * ((FLUSH_BYTES >> 20) as u64 + queue) + queue;
+    // `most` is how many entries of 1 MiB fit into two memtables. A memtable exceeds
+    // `FLUSH_BYTES` by one entry at most, even if the apply thread finds a full queue.
+    let most = 2 * ((FLUSH_BYTES >> 20) as u64 + 1);
     const ENTRIES: u64 = 170;
-    assert!(most < ENTRIES);
+    assert!(most + (u64::from(QUEUE_UNITS) >> 10) < ENTRIES);
     let held = hold_flushing(&state);
     let handing_in = async {
         for index in 0..ENTRIES {
@@ -282,6 +281,28 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
     state.progress_changes().wait_for(|head| head.applied == Some(ENTRIES - 1)).await.unwrap();
     state.flush().await.unwrap();
     state.store().unwrap().view().unwrap().verify().unwrap();
+}
+
+/// LMDB keeps the memory for the pages of its largest flush.
+#[tokio::test]
+async fn a_backlog_does_not_make_a_flush_larger() {
+    let (_dir, state) = empty_state();
+    let (value, full) = (Bytes::from(vec![7; 1 << 20]), (FLUSH_BYTES >> 20) as u64);
+    let submit = async |indexes: std::ops::Range<u64>| {
+        for index in indexes {
+            let entry = op_entry(index, Op::put("k", value.clone()));
+            state.submit(vec![entry], Vec::new(), value.len()).await.unwrap();
+        }
+    };
+    submit(0..full - 1).await;
+    state.view_in_order().await.unwrap();
+    let held = hold_applying(&state);
+    submit(full - 1..full + 8).await;
+    drop(held);
+    while last_flushed(&state).is_none() {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(last_flushed(&state), Some(full - 1));
 }
 
 /// A compaction starts a flush by itself, and the compacted history is then removed from the tables.

@@ -45,6 +45,8 @@ pub(crate) const FLUSH_BYTES: usize = 16 << 20;
 
 /// How many entries are applied at once, before the size of the memtable is checked.
 const GROUP_ENTRIES: usize = 256;
+/// A group of this size takes no further batch. Otherwise a backlog would make the memtable far exceed `FLUSH_BYTES`.
+const GROUP_BYTES: usize = 1 << 20;
 
 /// A job of the apply thread.
 pub(super) enum ApplyJob {
@@ -355,10 +357,10 @@ impl Applier {
         self.core.is_flushing() || matches!(self.switch, TableSwitch::Now)
     }
 
-    /// Takes batches from the front of the queue, up to the number of entries that are applied at once.
+    /// Takes batches from the front of the queue, as many as are applied at once.
     fn take_batches(&mut self) -> Vec<ApplyBatch> {
-        let (mut batches, mut left) = (Vec::new(), GROUP_ENTRIES);
-        while left > 0 {
+        let (mut batches, mut left, mut bytes) = (Vec::new(), GROUP_ENTRIES, 0);
+        while left > 0 && bytes < GROUP_BYTES {
             match self.queue.pop_front() {
                 Some(ApplyJob::Apply(mut batch)) => {
                     let count;
@@ -366,6 +368,7 @@ impl Applier {
                     if batch.entries.len() > count {
                         self.queue.push_front(ApplyJob::Apply(batch.split_off(count)));
                     }
+                    bytes += batch.bytes;
                     batches.push(batch);
                 }
                 Some(other) => {

@@ -179,8 +179,11 @@ async fn a_consumer_that_resumes_anywhere_and_each_index_end_with_the_entries_of
         }
         assert_eq!(consumer.entries, stored_at(&map, consumer.reached.unwrap()).await);
         // Keys must not expire between the reads of the mirror and those of its indexes.
-        for lease in client.lease_list().without_keys().await.unwrap() {
-            drop(client.lease_revoke(lease.id).await);
+        // `lease_list` would miss a lease whose deadline has passed, but whose keys still exist.
+        for entry in client.range("m/k".."m/l").await.unwrap().entries {
+            if entry.lease.is_some() {
+                client.delete(entry.key).await.unwrap();
+            }
         }
         let quiet = client.put("other", "").await.unwrap();
         view.mirror.wait_for(quiet).await.unwrap();

@@ -135,8 +135,10 @@ async fn the_leader_warns_if_its_log_does_not_outlast_a_snapshot() {
     let warnings = || records.containing(&["needs another snapshot", "`snapshot_rate`"]);
     let write = async {
         while warnings().is_empty() {
-            client.put("busy", vec![7; 30 << 10]).await.unwrap();
-            sleep(Duration::from_millis(20)).await;
+            // One burst exceeds the log's entries and bytes, so a slow disk does not matter.
+            let burst = (0..50).map(|_| client.put("busy", vec![7; 30 << 10]).into_future());
+            futures::future::try_join_all(burst).await.unwrap();
+            sleep(Duration::from_millis(300)).await;
         }
     };
     timeout(LONG, write).await.expect("there is no warning");

@@ -75,7 +75,10 @@ impl Store {
         let after = tables::position_key(last);
         let mut prefetch_change = self.read_ahead().prefetcher();
         let mut prefetch_value = self.read_ahead().prefetcher();
-        let mut is_lost = mutant(Mutant::DefragmentLosesFlush);
+        let mut is_lost = false;
+        if mutant(Mutant::DefragmentLosesFlush) {
+            is_lost = true;
+        }
         for row in
             self.tables.range(txn, Table::Events, Bound::Excluded(&after), Bound::Unbounded)?
         {

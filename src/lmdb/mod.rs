@@ -119,7 +119,7 @@ impl Sync {
 /// file size, which fails when the process is out of descriptors. This handle avoids that failure.
 #[derive(Debug)]
 pub(crate) struct DataFile {
-    file: std::sync::Arc<fs::File>,
+    file: fs::File,
     known: KnownFile,
     /// The number of running full scans, which read every page of the file.
     pub(crate) scans: ScanCount,
@@ -129,11 +129,11 @@ pub(crate) struct DataFile {
 impl DataFile {
     pub(crate) fn of(env: &Env) -> Result<Self, Fault> {
         let path = env.path().join(DATA);
-        let file = std::sync::Arc::new(duplicate_file(env)?);
+        let file = duplicate_file(env)?;
         // A simulation opens thousands of environments, and each is in memory.
         let is_simulated = crate::util::world::is_simulated();
         let map = if is_simulated { None } else { detached::find_map(&path, "r--s")? };
-        let read_ahead = ReadAhead::new(map, std::sync::Arc::clone(&file), advise, disk_reads);
+        let read_ahead = ReadAhead::new(map, advise);
         Ok(Self { file, known: KnownFile::at(&path), scans: ScanCount::default(), read_ahead })
     }
 
@@ -158,19 +158,6 @@ fn advise(addresses: std::ops::Range<usize>, advice: rustix::mm::Advice) {
     let start = std::ptr::without_provenance_mut(addresses.start);
     // SAFETY: `ReadAhead` gives only advice on read-ahead, which changes no content of any map.
     _ = unsafe { rustix::mm::madvise(start, addresses.len(), advice) };
-}
-
-/// The bytes that this process has read from disks. `/proc/self/io` has the same figure, but reading
-/// that file would slow a scan of cached rows by a tenth.
-#[expect(unsafe_code, reason = "rustix has no call for this")]
-fn disk_reads() -> u64 {
-    // SAFETY: `rusage` has only integers, so zeros are valid, and the call writes only to it.
-    let usage = unsafe {
-        let mut usage = std::mem::zeroed::<libc::rusage>();
-        libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
-        usage
-    };
-    u64::try_from(usage.ru_inblock).unwrap_or(0) * 512
 }
 
 /// Opens the environment in `dir`, and creates it if there is none.

@@ -8,12 +8,15 @@
 //! |---|---|
 //! | a lookup | nothing, except [the pages of a long row](ReadAhead::fetch) |
 //! | a scan in the background | [the pages that follow](ReadAhead::prefetcher), while its rows lie one after the other |
-//! | a scan for a caller | [all neighbours](ReadAhead::for_scan), until the file has proved too large for that |
+//! | a scan for a caller | [the region around each row](ReadAhead::for_scan), but each region of the file only once |
+//!
+//! If the file fits into memory, a region stays there after that one read. If it does not, the
+//! scans of callers waste at most one read of the file, and then fetch only the pages that they need.
 
-use crate::util::poison::IgnorePoison;
 use rustix::mm::Advice;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 /// A read of fewer rows touches only a few pages, and is not worth the system calls.
 pub(crate) const SCAN_ROWS_MIN: usize = 128;
@@ -24,75 +27,65 @@ const GAP_BYTES_MAX: usize = 64 << 10;
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 /// The kernel cuts a request down to the device's limit, which is rarely below this.
 const REQUEST_BYTES_MAX: usize = 128 << 10;
+/// A call that returns a thousand scattered values may request a thousand regions, and must not time out.
+const REGION_BYTES: usize = 128 << 10;
 
 /// The read-ahead of one environment.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     /// The addresses of the map. If they are unknown, the kernel always reads ahead.
     map: Option<Range<usize>>,
-    file: Arc<std::fs::File>,
     advise: fn(Range<usize>, Advice),
-    /// The bytes that this process has read from disks so far.
-    disk_reads: fn() -> u64,
-    scans: Mutex<CallerScans>,
-}
-
-#[derive(Debug, Default)]
-struct CallerScans {
-    running: usize,
-    /// Set while the kernel reads ahead: the last value of [`ReadAhead::disk_reads`].
-    reading_since: Option<u64>,
-    /// What the process has read from disks while the kernel read ahead.
-    read_bytes: u64,
+    running_scans: AtomicUsize,
+    /// A bit for each region of the map, which is set once the region has been requested.
+    requested_regions: Box<[AtomicU64]>,
 }
 
 /// Keeps the read-ahead on until it is dropped.
 pub(crate) struct RunningScan<'a>(&'a ReadAhead);
 
 impl ReadAhead {
-    pub(super) fn new(
-        map: Option<Range<usize>>,
-        file: Arc<std::fs::File>,
-        advise: fn(Range<usize>, Advice),
-        disk_reads: fn() -> u64,
-    ) -> Self {
-        let read_ahead = Self { map, file, advise, disk_reads, scans: Mutex::default() };
-        read_ahead.set(Advice::Random);
-        read_ahead
-    }
-
-    fn set(&self, advice: Advice) {
-        if let Some(map) = &self.map {
-            (self.advise)(map.clone(), advice);
+    pub(super) fn new(map: Option<Range<usize>>, advise: fn(Range<usize>, Advice)) -> Self {
+        if let Some(map) = &map {
+            advise(map.clone(), Advice::Random);
         }
+        let regions = map.as_ref().map_or(0, |map| map.len().div_ceil(REGION_BYTES));
+        let requested_regions = (0..regions.div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
+        Self { map, advise, running_scans: AtomicUsize::new(0), requested_regions }
     }
 
-    /// Switches the kernel's read-ahead on for the whole map, including the lookups of other threads.
+    /// Until the result is dropped, the region around a row is read together with the row. That
+    /// includes the rows that other threads read.
     pub(crate) fn for_scan(&self) -> RunningScan<'_> {
-        let mut scans = self.scans.lock().ignore_poison();
-        scans.running += 1;
-        if self.map.is_some() && scans.reading_since.is_none() && !self.is_wasteful(&scans) {
-            scans.reading_since = Some((self.disk_reads)());
-            self.set(Advice::Normal);
-        }
+        self.running_scans.fetch_add(1, Relaxed);
         RunningScan(self)
     }
 
-    /// No page of a file that fits into memory is read twice. The factor allows for one eviction of
-    /// the whole file, and for other reads of the process.
-    fn is_wasteful(&self, scans: &CallerScans) -> bool {
-        scans.read_bytes > 0
-            && self.file.metadata().is_ok_and(|file| scans.read_bytes / 3 > file.len())
+    /// Requests the region around `row`, if a scan runs and the region has never been requested.
+    fn request_region(&self, row: &[u8]) {
+        let address = row.as_ptr().addr();
+        let Some(map) = self.map.as_ref().filter(|map| map.contains(&address)) else { return };
+        if self.running_scans.load(Relaxed) == 0 {
+            return;
+        }
+        let region = (address - map.start) / REGION_BYTES;
+        let (bits, bit) = (&self.requested_regions[region / 64], 1 << (region % 64));
+        // The load spares most rows a write to shared memory.
+        if bits.load(Relaxed) & bit == 0 && bits.fetch_or(bit, Relaxed) & bit == 0 {
+            let start = map.start + region * REGION_BYTES;
+            self.request(start..start + REGION_BYTES);
+        }
     }
 
-    /// Returns a function to call for each row of a read whose length is unknown. It switches the
-    /// read-ahead on once the read has proved to be a scan.
-    pub(crate) fn row_counter(&self) -> impl FnMut() {
+    /// Returns a function to call with the key of each row of a read whose length is unknown. It
+    /// switches the read-ahead on once the read has proved to be a scan.
+    pub(crate) fn row_counter(&self) -> impl FnMut(&[u8]) {
         let (mut rows, mut scan) = (0, None);
-        move || {
+        move |key| {
             rows += 1;
             if rows >= SCAN_ROWS_MIN {
                 scan.get_or_insert_with(|| self.for_scan());
+                self.request_region(key);
             }
         }
     }
@@ -103,6 +96,7 @@ impl ReadAhead {
         let page = rustix::param::page_size();
         let (mut run, mut requested) = (0..0, 0);
         move |row| {
+            self.request_region(row);
             let Range { start, end } = pages_of(row, page);
             if start < run.start || start > run.end + GAP_BYTES_MAX {
                 // A single page needs no request: the first access reads it.
@@ -119,6 +113,7 @@ impl ReadAhead {
 
     /// Makes the kernel read all pages of a row together, and not one after the other.
     pub(crate) fn fetch(&self, row: &[u8]) {
+        self.request_region(row);
         if row.len() > LONG_ROW_BYTES {
             self.request(pages_of(row, rustix::param::page_size()));
         }
@@ -141,17 +136,7 @@ fn pages_of(row: &[u8], page: usize) -> Range<usize> {
 
 impl Drop for RunningScan<'_> {
     fn drop(&mut self) {
-        let mut scans = self.0.scans.lock().ignore_poison();
-        scans.running -= 1;
-        let Some(since) = scans.reading_since else { return };
-        let now = (self.0.disk_reads)();
-        scans.read_bytes += now.saturating_sub(since);
-        scans.reading_since = Some(now);
-        // Scans that overlap may never all have ended.
-        if scans.running == 0 || self.0.is_wasteful(&scans) {
-            scans.reading_since = None;
-            self.0.set(Advice::Random);
-        }
+        self.0.running_scans.fetch_sub(1, Relaxed);
     }
 }
 
@@ -160,68 +145,74 @@ impl Drop for RunningScan<'_> {
 mod tests {
     use super::super::{DataFile, Options, Sync, open};
     use super::*;
-    use std::cell::{Cell, RefCell};
+    use std::cell::RefCell;
 
     thread_local! {
-        static DISK_READS: Cell<u64> = const { Cell::new(0) };
         static REQUESTS: RefCell<Vec<Range<usize>>> = const { RefCell::new(Vec::new()) };
     }
 
     #[test]
-    fn the_kernel_reads_ahead_only_while_a_scan_runs_and_the_file_fits_into_memory() {
+    fn the_kernel_reads_nothing_ahead_by_itself() {
         let dir = tempfile::tempdir().unwrap();
         let options =
             Options { map_bytes: 16 << 20, tables: 1, readers: 8, sync: Sync::LastCommitMayBeLost };
         let env = open(dir.path(), options).unwrap();
-        let mut file = DataFile::of(&env).unwrap();
-        file.read_ahead.disk_reads = || DISK_READS.get();
-        let reads_ahead = || {
-            let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
-            let (_, own) = maps.split_once(env.path().join("data.mdb").to_str().unwrap()).unwrap();
-            !own.lines().find(|line| line.starts_with("VmFlags:")).unwrap().contains(" rr")
-        };
-        let read_files = |count| DISK_READS.update(|bytes| bytes + count * file.bytes().unwrap());
-        let mut count_row = file.read_ahead.row_counter();
-        (1..SCAN_ROWS_MIN).for_each(|_| count_row());
-        assert!(!reads_ahead());
-        count_row();
-        read_files(1);
-        drop(file.read_ahead.for_scan());
-        assert!(reads_ahead());
-        drop(count_row);
-        assert!(!reads_ahead());
-
-        read_files(10);
-        let long_scan = file.read_ahead.for_scan();
-        drop(file.read_ahead.for_scan());
-        assert!(reads_ahead(), "reads between the scans do not count");
-        read_files(3);
-        drop(file.read_ahead.for_scan());
-        assert!(!reads_ahead());
-        drop(long_scan);
+        let file = DataFile::of(&env).unwrap();
         let _scan = file.read_ahead.for_scan();
-        assert!(!reads_ahead());
+        let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let (_, own) = maps.split_once(env.path().join("data.mdb").to_str().unwrap()).unwrap();
+        assert!(own.lines().find(|line| line.starts_with("VmFlags:")).unwrap().contains(" rr"));
     }
 
-    /// The requests for a scan of short rows on these pages, as numbers of pages.
-    fn requests_for(pages: impl Iterator<Item = usize>) -> Vec<Range<usize>> {
-        let (memory, page) =
-            (vec![0u8; 4097 * rustix::param::page_size()], rustix::param::page_size());
-        let memory = &memory[memory.as_ptr().align_offset(page)..];
+    /// The requests that `read` makes in a map of 4,096 pages, as numbers of pages.
+    fn requests_of(read: impl FnOnce(&ReadAhead, &[u8])) -> Vec<Range<usize>> {
+        let page = rustix::param::page_size();
+        let memory = vec![0u8; 4097 * page];
+        let memory = &memory[memory.as_ptr().align_offset(page)..][..4096 * page];
         let base = memory.as_ptr().addr();
         let note = |range, advice| {
             if advice == Advice::WillNeed {
                 REQUESTS.with_borrow_mut(|requests| requests.push(range));
             }
         };
-        let file = Arc::new(tempfile::tempfile().unwrap());
-        let read_ahead = ReadAhead::new(Some(base..base + 4096 * page), file, note, || 0);
-        let mut prefetch = read_ahead.prefetcher();
-        for (number, offset) in pages.flat_map(|number| [(number, 900), (number, 100)]) {
-            prefetch(&memory[number * page + offset..][..50]);
-        }
+        read(&ReadAhead::new(Some(base..base + memory.len()), note), memory);
         let number = |address: usize| (address - base) / page;
-        Vec::from_iter(REQUESTS.take().iter().map(|it| number(it.start)..number(it.end)))
+        Vec::from_iter(REQUESTS.take().iter().map(|range| number(range.start)..number(range.end)))
+    }
+
+    #[test]
+    fn the_scans_of_callers_request_the_file_once_and_lookups_request_nothing() {
+        let page = rustix::param::page_size();
+        let scattered = || (0..4096).map(|number| number * 1021 % 4096 * page);
+        let requests = requests_of(|read_ahead, memory| {
+            for _ in 0..3 {
+                let _scan = read_ahead.for_scan();
+                scattered().for_each(|offset| read_ahead.fetch(&memory[offset..][..3500]));
+                read_ahead.fetch(b"a row of a memtable");
+            }
+        });
+        let mut pages = Vec::from_iter(requests.into_iter().flatten());
+        pages.sort_unstable();
+        assert!(pages.into_iter().eq(0..4096));
+
+        let requests = requests_of(|read_ahead, memory| {
+            let mut count_row = read_ahead.row_counter();
+            scattered().take(SCAN_ROWS_MIN - 1).for_each(|offset| count_row(&memory[offset..]));
+            count_row(memory);
+            drop(count_row);
+            scattered().for_each(|offset| read_ahead.fetch(&memory[offset..][..3500]));
+        });
+        assert!(requests.into_iter().flatten().eq(0..REGION_BYTES / page));
+    }
+
+    /// The requests for a scan of short rows on these pages.
+    fn requests_for(pages: impl Iterator<Item = usize>) -> Vec<Range<usize>> {
+        requests_of(|read_ahead, memory| {
+            let mut prefetch = read_ahead.prefetcher();
+            for (number, offset) in pages.flat_map(|number| [(number, 900), (number, 100)]) {
+                prefetch(&memory[number * rustix::param::page_size() + offset..][..50]);
+            }
+        })
     }
 
     #[test]

@@ -33,6 +33,7 @@ use crate::api::Position;
 use crate::api::level::Level;
 use crate::error::Fault;
 use crate::fault::{Mutant, mutant};
+use crate::lmdb::ReadAhead;
 use crate::tuning::tuning;
 use bytes::Bytes;
 use heed::{RoTxn, RwTxn};
@@ -159,6 +160,7 @@ impl DeferredRows {
     pub(super) fn rebuild(
         txn: &RoTxn<'_>,
         tables: Tables,
+        read_ahead: &ReadAhead,
         DeferredSince(since): DeferredSince,
     ) -> Result<Self, Fault> {
         let flushed = tables.meta::<Head>(txn)?.applied.map(|at| at.index);
@@ -170,10 +172,12 @@ impl DeferredRows {
         tables.raw(txn, Table::Events, &first)?.ok_or_else(|| Table::Events.missing(&first))?;
         let from = Bound::Included(&first[..]);
         let mut rows = tables.range(txn, Table::Events, from, Bound::Unbounded)?.peekable();
+        let mut count_row = read_ahead.row_counter();
         while rows.peek().is_some() {
             let (mut newest, mut count) = (BTreeMap::new(), 0);
             for row in rows.by_ref().take(REBUILT_AT_ONCE) {
                 let (at, row) = row?;
+                count_row(at);
                 let KeyChange { key, new, .. } = KeyChange::decode(at, row)?;
                 let row = new.map(|image| image.with_encoded(&key, <[u8]>::to_vec));
                 newest.insert(key, row);

@@ -118,8 +118,8 @@ impl<'txn> Reader<'txn> {
         };
         let mut count_row = self.read_ahead.row_counter();
         for row in rows.into_iter().flatten() {
-            count_row();
             let (row_key, row) = row?;
+            count_row(row_key);
             let at = tables::parse_position_key(row_key).filter(|at| collector.follows(last, *at));
             let at = at.ok_or_else(|| Table::Events.corrupt(row_key))?;
             last = Some(at);

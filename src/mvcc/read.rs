@@ -229,7 +229,7 @@ impl<'a> Reader<'a> {
         }
         let mut count_row = self.read_ahead.row_counter();
         self.scan_latest(range, order, &mut |key, found| {
-            count_row();
+            count_row(key);
             match scan_limit.count_key() {
                 ControlFlow::Continue(()) => visit(key, found),
                 enough @ ControlFlow::Break(()) => Ok(enough),
@@ -317,12 +317,11 @@ impl<'a> Reader<'a> {
         let mut here = changes.map(|(key, _)| key).peekable();
         let mut count_row = self.read_ahead.row_counter();
         loop {
-            count_row();
             let heads = [now.key(), tombstones.key(), here.peek().map(|key| &***key)];
             let first = heads.into_iter().flatten().min_by(|one, two| order.compare(one, two));
-            let Some(key) = first.map(Bytes::copy_from_slice) else {
-                return Ok(());
-            };
+            let Some(key) = first else { return Ok(()) };
+            count_row(key);
+            let key = Bytes::copy_from_slice(key);
             let is_in_memtable = here.next_if(|next| **next == key).is_some();
             let tombstone_row = tombstones.take_at(&key)?;
             let is_current = now.take_at(&key)?;

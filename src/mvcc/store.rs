@@ -93,8 +93,8 @@ impl Store {
         let txn = self.writers_txn()?;
         let Some(since) = self.tables.find_meta::<DeferredSince>(&txn)? else { return Ok(()) };
         let _walk = self.walk();
-        let _scan = self.read_ahead().for_scan();
-        self.pending.deferred.store(Arc::new(DeferredRows::rebuild(&txn, self.tables, since)?));
+        let deferred = DeferredRows::rebuild(&txn, self.tables, self.read_ahead(), since)?;
+        self.pending.deferred.store(Arc::new(deferred));
         Ok(())
     }
 

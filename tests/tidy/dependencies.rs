@@ -33,7 +33,6 @@ pub(crate) const LIVES_IN: &[(&str, &[&str])] = &[
     ("humantime", &["node", "recipes"]),
     ("immutable_chunkmap", &["recipes"]),
     ("jiff", &["recipes"]),
-    ("libc", &["lmdb"]),
     ("metrics", &["util", "telemetry", "node"]), // in `node` only the tests use it
     ("openraft", &["raft", "member"]),
     ("openraft_macros", &[]), // a dependency of openraft, pinned

@@ -27,8 +27,9 @@ const GAP_BYTES_MAX: usize = 64 << 10;
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 /// The kernel cuts a request down to the device's limit, which is rarely below this.
 const REQUEST_BYTES_MAX: usize = 128 << 10;
-/// A call that returns a thousand scattered values may request a thousand regions, and must not time out.
-const REGION_BYTES: usize = 128 << 10;
+/// Smaller regions slow a cold scan down. With larger ones, a call that returns a thousand scattered
+/// values, and so requests a thousand regions, could time out on a slow disk.
+const REGION_BYTES: usize = 256 << 10;
 
 /// The read-ahead of one environment.
 #[derive(Debug)]

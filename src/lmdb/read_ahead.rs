@@ -10,8 +10,8 @@
 //! | a scan in the background | [the pages that follow](ReadAhead::prefetcher), while its rows lie one after the other |
 //! | a scan for a caller | [the region around each row](ReadAhead::for_scan), but each region of the file only once |
 //!
-//! If the file fits into memory, a region stays there after that one read. If it does not, the
-//! scans of callers waste at most one read of the file, and then fetch only the pages that they need.
+//! If the file fits into memory, a region usually stays there after that one read. If it does not,
+//! the scans of callers waste at most one read of the file, and then fetch only the pages that they need.
 
 use rustix::mm::Advice;
 use std::ops::Range;
@@ -55,8 +55,8 @@ impl ReadAhead {
         Self { map, advise, running_scans: AtomicUsize::new(0), requested_regions }
     }
 
-    /// Until the result is dropped, the region around a row is read together with the row. That
-    /// includes the rows that other threads read.
+    /// Until the result is dropped, the other methods also request the region around the row that
+    /// they get, on whichever thread they are called.
     pub(crate) fn for_scan(&self) -> RunningScan<'_> {
         self.running_scans.fetch_add(1, Relaxed);
         RunningScan(self)
@@ -112,7 +112,7 @@ impl ReadAhead {
         }
     }
 
-    /// Makes the kernel read all pages of a row together, and not one after the other.
+    /// Makes the kernel read all pages of a row together, and during a scan also its region.
     pub(crate) fn fetch(&self, row: &[u8]) {
         self.request_region(row);
         if row.len() > LONG_ROW_BYTES {

@@ -602,6 +602,7 @@ impl<'a> Reader<'a> {
         let Some((row_key, _)) = self.tables.seek(self.txn, Table::History, &bound)? else {
             return Ok(newest);
         };
+        self.read_ahead.fetch(row_key);
         let parsed = tables::parse_history_key(row_key);
         let (found, at) = parsed.ok_or_else(|| Table::History.corrupt(row_key))?;
         Ok(if found == key { at.min(newest) } else { newest })
@@ -611,7 +612,8 @@ impl<'a> Reader<'a> {
         Ok(match location {
             ChangeLocation::Memory(found) => LoadedChange::Memory(self.memtables.change_at(found)),
             ChangeLocation::Table(at) => {
-                LoadedChange::Table(at, Box::new(self.tables.change(self.txn, key, at)?))
+                let change = self.tables.change(self.txn, self.read_ahead, key, at)?;
+                LoadedChange::Table(at, Box::new(change))
             }
         })
     }

@@ -223,11 +223,6 @@ impl Tables {
         row.map(|row| R::decode(key, row)).transpose()
     }
 
-    /// Reads a row that must exist, for example because another row refers to it. A missing row is a fault.
-    fn must_find<R: TableRow>(&self, txn: &RoTxn<'_>, key: &[u8]) -> Result<R, Fault> {
-        self.find(txn, key)?.ok_or_else(|| R::TABLE.missing(key))
-    }
-
     /// All registered clients with their ids.
     pub(super) fn clients<'txn>(
         &self,
@@ -246,11 +241,15 @@ impl Tables {
     pub(super) fn change(
         &self,
         txn: &RoTxn<'_>,
+        read_ahead: &lmdb::ReadAhead,
         key: &[u8],
         at: Position,
     ) -> Result<KeyChange, Fault> {
         let row_key = position_key(at);
-        let change: KeyChange = self.must_find(txn, &row_key)?;
+        let row = self.raw(txn, Table::Events, &row_key)?;
+        let row = row.ok_or_else(|| Table::Events.missing(&row_key))?;
+        read_ahead.fetch(row);
+        let change = KeyChange::decode(&row_key, row)?;
         if change.key == key { Ok(change) } else { Err(Table::History.corrupt(key)) }
     }
 
@@ -279,7 +278,7 @@ impl Tables {
 
     /// Reads a required row of the table `meta`. A missing row is a fault.
     pub(super) fn meta<R: MetaRow>(&self, txn: &RoTxn<'_>) -> Result<R, Fault> {
-        self.must_find(txn, R::KEY)
+        self.find(txn, R::KEY)?.ok_or_else(|| R::TABLE.missing(R::KEY))
     }
 
     /// Writes a row of `meta`.

@@ -362,7 +362,8 @@ fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
         let right = match change.before() {
             Some(before) if is_there(before) => {
                 sum(&mut known, before);
-                let before = state.tables.change(state.txn, &change.key, before)?;
+                let before =
+                    state.tables.change(state.txn, state.read_ahead, &change.key, before)?;
                 before.new == change.prev && change.sequence == next_sequence(before.sequence)
             }
             _ => match &change.prev {
@@ -378,14 +379,14 @@ fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
             return Ok(());
         }
         sum(&mut known, image.modified);
-        let change = state.tables.change(state.txn, key, image.modified)?;
+        let change = state.tables.change(state.txn, state.read_ahead, key, image.modified)?;
         ensure(change.new == Some(image), || Table::Latest.corrupt(key))
     })?;
     state.each(Table::Tombstones, |key, row| {
         let tombstone = Tombstone::decode(key, row)?;
         ensure(is_there(tombstone.at), || Table::Tombstones.corrupt(key))?;
         sum(&mut known, tombstone.at);
-        let change = state.tables.change(state.txn, key, tombstone.at)?;
+        let change = state.tables.change(state.txn, state.read_ahead, key, tombstone.at)?;
         ensure(change.new.is_none() && change.sequence == tombstone.sequence, || {
             Table::Tombstones.corrupt(key)
         })

@@ -85,7 +85,8 @@ impl fmt::Display for Reason {
             }
             Self::SessionLost => write!(f, "{SESSION_LOST}{AFTER_SESSION_LOST}"),
             Self::NoSpace => f.write_str(
-                "the group's quota is used up, or its leader's disk: delete keys, compact history, or give it more",
+                "the group's quota is used up, or its leader's disk: delete keys, compact history, or give it more. \
+                 After a full quota, writes resume once a tenth of it is free",
             ),
             Self::TooManyRequests => f.write_str("too many requests are waiting"),
             Self::ResultTooLarge { limit } => {

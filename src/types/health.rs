@@ -255,8 +255,15 @@ impl fmt::Display for Problem {
 impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoSpace => f.write_str("writes that need space are refused"),
-            Self::QuotaNearlyUsed { percent } => write!(f, "{percent} % of the quota are used"),
+            Self::NoSpace => f.write_str(
+                "writes that need space are refused: free a tenth of the quota, \
+                 or space on the Raft leader's disk",
+            ),
+            Self::QuotaNearlyUsed { percent } => write!(
+                f,
+                "{percent} % of the quota are used: delete keys, keep less history, \
+                 or raise the quota"
+            ),
             Self::QuotasDiffer => f.write_str("members have different quotas"),
             Self::DiskNearlyFull => f.write_str("the disk is nearly full"),
             Self::SlowDisk => f.write_str("the disk is slow"),

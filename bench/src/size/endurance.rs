@@ -168,11 +168,15 @@ impl Writers {
 
 async fn maintain(hosts: &mut [Host], writers: &Writers, dir: &Path, minutes: u64) -> Result {
     let (client, began, run) = (&writers.client, Instant::now(), Duration::from_secs(minutes * 60));
-    let note = |what: &str, since: Instant| {
-        let (at, took, slowest) = (began.elapsed(), since.elapsed(), writers.slowest.take());
+    let note = async |what: &str, since: Instant, hosts: &mut [Host]| {
+        let (at, took, put) = (began.elapsed(), since.elapsed(), writers.slowest.take());
+        reports(hosts).await?;
+        let lock = hosts.iter().map(|host| host.longest_wait).max().unwrap_or_default();
         println!(
-            "{at:>8.0?}  {what} in {took:.1?}; the slowest put since the last line: {slowest:.1?}"
+            "{at:>8.0?}  {what} in {took:.1?}; the slowest put since the last line: {put:.1?}, \
+             the slowest lock so far: {lock:.1?}"
         );
+        Ok::<_, Error>(())
     };
     let wait_until = async |percent: u32, hosts: &mut [Host]| {
         while began.elapsed() < run * percent / 100 {
@@ -192,7 +196,7 @@ async fn maintain(hosts: &mut [Host], writers: &Writers, dir: &Path, minutes: u6
     let leader = &mut hosts[index];
     leader.kill().await?;
     leader.start(&addresses, false).await?;
-    note("the Raft leader was killed, and is ready again", step);
+    note("the Raft leader was killed, and is ready again", step, hosts).await?;
 
     let step = wait_until(10, hosts).await?;
     let index = find(hosts, false).await?;
@@ -203,12 +207,13 @@ async fn maintain(hosts: &mut [Host], writers: &Writers, dir: &Path, minutes: u6
         Vec::from_iter(addresses.iter().filter(|other| **other != follower.address).cloned());
     let new = follower.start(&others, true).await?.id;
     client.replace_member(old).with(new).timeout(Duration::from_secs(60)).await?;
-    note("a follower was replaced", step);
+    note("a follower was replaced", step, hosts).await?;
 
     let step = wait_until(25, hosts).await?;
     let file = dir.join("backup");
     client.backup(tokio::fs::File::create(&file).await?).await?;
-    note(&format!("a backup of {} keys was made", Backup::inspect(&file).await?.keys), step);
+    note(&format!("a backup of {} keys was made", Backup::inspect(&file).await?.keys), step, hosts)
+        .await?;
     tokio::fs::remove_file(file).await?;
 
     let step = wait_until(35, hosts).await?;
@@ -220,7 +225,7 @@ async fn maintain(hosts: &mut [Host], writers: &Writers, dir: &Path, minutes: u6
     {
         deleted += client.delete(KeyRange::prefix(format!("{prefix:02}/{digit:x}"))).await?;
     }
-    note(&format!("{deleted} keys were deleted"), step);
+    note(&format!("{deleted} keys were deleted"), step, hosts).await?;
 
     let has_shrunk =
         |(now, before): (&MemberReport, &MemberReport)| now.file_bytes < before.file_bytes / 3 * 2;
@@ -234,10 +239,11 @@ async fn maintain(hosts: &mut [Host], writers: &Writers, dir: &Path, minutes: u6
         sleep(Duration::from_secs(5)).await;
     }
     let [before, after] = [&full, &reports(hosts).await?].map(|all| all[0].file_bytes >> 20);
-    note(&format!("the files have shrunk, the first from {before} to {after} MiB,"), step);
+    note(&format!("the files have shrunk, the first from {before} to {after} MiB,"), step, hosts)
+        .await?;
     let step = Instant::now();
     wait_until(100, hosts).await?;
-    note("the rest has passed", step);
+    note("the rest has passed", step, hosts).await?;
     Ok(())
 }
 

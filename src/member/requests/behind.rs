@@ -67,7 +67,9 @@ impl Gateway {
             let leadership = gateway.leadership_to_ask()?;
             let leader = gateway.leader_connection.to(&gateway.context.leader, &leadership);
             let leader = leader.ok_or(Reason::NoLeader)?;
-            let request = Request::Watch(WatchRequest { pushes: None, ..watch });
+            // The leader pushes steps to every remote caller. The request keeps the client's sink
+            // for them, or they would be lost, and the client would notice only after its long poll.
+            let request = Request::Watch(watch);
             select_biased! {
                 answer = gateway.ask(&leader, &leadership, request, deadline).fuse() => answer,
                 () = gateway.until_served_elsewhere_is(false).fuse() => {

@@ -81,6 +81,26 @@ async fn the_clients_of_a_member_that_is_behind_are_served_by_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quiet_watch_of_a_member_that_is_behind_gets_the_steps_that_the_leader_pushes() {
+    let mut group = Group::start(3, HEARTBEAT).await;
+    let (healthy, behind) = (group.node(group.leader().await).client(), group.follower());
+    let mut watch = group.node(behind).client().watch("key").await.unwrap();
+    let stalled = stall(group.node(behind)).await;
+    let first = healthy.put("key", "").await.unwrap();
+    assert_eq!(timeout(LONG, watch.recv()).await.unwrap().unwrap().revision, first);
+
+    for _ in 0..3 {
+        sleep(crate::tuning::tuning().watch_quiet_time * 3).await;
+        let written = healthy.put("key", "").await.unwrap();
+        // A lost push is sent again after the long poll, which lasts at least 10 s.
+        let received = timeout(Duration::from_secs(8), watch.recv()).await;
+        assert_eq!(received.expect("the push is lost").unwrap().revision, written);
+    }
+    drop(stalled);
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_kept_for_an_absent_member_while_it_is_smaller_than_the_state() {
     let short_log = |_, mut builder: NodeBuilder| {
         (builder.0.code.retention.snapshot_every, builder.0.code.retention.kept) = (40, 20);

@@ -73,11 +73,12 @@ pub(crate) fn bound_log(
                 // call.
                 let patience = PURGE_LIMIT.max(local.timing.patience());
                 let _ = timeout(patience, is_purged).await;
-                // Force the log to write the purge and remove the purged files. It would otherwise
-                // defer both until a later write, which may never come: on a full disk client
-                // writes are refused.
+                // Force the log to write the purge. It would otherwise defer that until a later
+                // write, which may never come: on a full disk client writes are refused.
                 let _ = log.flush().await;
             }
+            // A fault of the log stops the member in another task.
+            let _ = log.remove_purged_files().await;
             local.cadence.next(LOG_CHECK_EVERY).await;
         }
     })

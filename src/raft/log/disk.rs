@@ -37,6 +37,7 @@ use crate::raft::shortage::wait_for_descriptors;
 use crate::raft::{Entry, EntryPayload, LogId};
 use crate::util::vec_map::VecMap;
 use bytes::Bytes;
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +67,8 @@ pub(super) struct Disk {
     values: StoredValues,
     /// The log index that the next appended entry must have.
     next: u64,
+    /// The segments that no longer hold any entries, and whose files still exist. Oldest first.
+    released: VecDeque<Arc<Segment>>,
     /// Whether an old file is waiting to be reused as the next segment.
     has_spare: bool,
     /// The highest level to which a log entry has raised the group. It decides the format number of new files.
@@ -189,9 +192,18 @@ impl Disk {
         let blocks = (segment_bytes / BLOCK_BYTES as u64).max(SEGMENT_BLOCKS_MIN);
         let segment_blocks = u32::try_from(blocks).unwrap_or(u32::MAX);
         let overfull = LoggedCondition::new(Duration::ZERO);
-        let mut disk =
-            Self { dir, segment_blocks, newest, values, next, has_spare: false, level, overfull };
-        disk.remove(index.release())?;
+        let mut disk = Self {
+            dir,
+            segment_blocks,
+            newest,
+            values,
+            next,
+            released: index.release().into(),
+            has_spare: false,
+            level,
+            overfull,
+        };
+        while disk.remove_oldest_released()? {}
         let values = disk.values.clone();
         Ok((disk, OpenedLog { index, last, values, level }))
     }
@@ -281,22 +293,26 @@ impl Disk {
         }
     }
 
-    /// Deletes the files of segments that no longer hold any entries. If there is no spare file yet, keeps one of them
-    /// as the spare, to be reused for the next segment, provided that no reader has it open.
-    pub(super) fn remove(&mut self, released: Vec<Arc<Segment>>) -> Result<(), Fault> {
-        for segment in released {
-            segment.known_file().check()?;
-            // The `LogIndex` no longer refers to this segment, so its reference count cannot grow after this check.
-            if self.has_spare || Arc::strong_count(&segment) > 1 {
-                segment.remove()?;
-                // Sync after each removal, so that a crash never leaves a gap in the numbers of the files.
-                self.dir.sync()?;
-            } else {
-                segment.recycle(&self.dir)?;
-                self.has_spare = true;
-            }
+    /// Takes segments that no longer hold any entries, for [`Self::remove_oldest_released`].
+    pub(super) fn release(&mut self, segments: Vec<Arc<Segment>>) {
+        self.released.extend(segments);
+    }
+
+    /// Deletes the file of the oldest released segment, and returns whether others are left. If there is no spare file
+    /// yet, keeps it as the spare, to be reused for the next segment, provided that no reader has it open.
+    pub(super) fn remove_oldest_released(&mut self) -> Result<bool, Fault> {
+        let Some(segment) = self.released.pop_front() else { return Ok(false) };
+        segment.known_file().check()?;
+        // The `LogIndex` no longer refers to this segment, so its reference count cannot grow after this check.
+        if self.has_spare || Arc::strong_count(&segment) > 1 {
+            segment.remove()?;
+            // Sync after each removal, so that a crash never leaves a gap in the numbers of the files.
+            self.dir.sync()?;
+        } else {
+            segment.recycle(&self.dir)?;
+            self.has_spare = true;
         }
-        Ok(())
+        Ok(!self.released.is_empty())
     }
 }
 

@@ -170,6 +170,8 @@ struct SharedLog {
     failed: Option<Fault>,
     /// Whether the member is being shut down.
     is_closing: bool,
+    /// Whether files that hold only purged entries wait for their removal.
+    has_purged_files: bool,
     /// The positions of the entries that are on the disk.
     index: LogIndex,
     values: StoredValues,
@@ -344,6 +346,15 @@ impl LogStore {
             self.submit(&mut self.shared(), |_| LogJob::Barrier { done })?;
             written.await.unwrap_or_else(|_| Err(self.cause()))
         })
+    }
+
+    /// Waits until the files are gone whose purge is on the disk. Each batch removes one of them, so
+    /// an idle log would keep them without this call.
+    pub(crate) async fn remove_purged_files(&self) -> Result<(), Fault> {
+        while self.shared().has_purged_files {
+            self.flush().await?;
+        }
+        Ok(())
     }
 
     /// Calls `then` once the entry that is now at `index`, and all entries before it, are on the disk. Entries that a

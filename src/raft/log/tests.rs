@@ -505,6 +505,25 @@ async fn a_regularly_purged_log_reuses_its_files_and_keeps_at_most_three() {
     assert!(files(&dir)[0].0 > dir.path().join("log-00000006"), "{:?}", files(&dir)[0].0);
 }
 
+#[tokio::test]
+async fn an_append_after_a_large_purge_waits_for_the_removal_of_only_one_file() {
+    let (dir, mut log) = empty_log(16 << 10);
+    for index in 0..200 {
+        append(&mut log, vec![put(index, 1000)]).await.await.unwrap().unwrap();
+    }
+    let before = files(&dir).len();
+    assert!(before > 10, "{before} files");
+
+    log.purge(at(1, 198)).await.unwrap();
+    append(&mut log, vec![put(200, 10)]).await.await.unwrap().unwrap();
+    assert!(files(&dir).len() >= before - 1);
+
+    log.remove_purged_files().await.unwrap();
+    assert!(files(&dir).len() <= 3, "the newest file, one older file, and one for reuse");
+    log = reopen(log, &dir);
+    assert_eq!(all(&mut log).await, [(1, 199), (1, 200)]);
+}
+
 /// Tries two cases: the oldest file is deleted, or the second oldest.
 #[tokio::test]
 async fn opening_fails_if_a_file_is_missing() {

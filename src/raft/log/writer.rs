@@ -239,7 +239,13 @@ fn write(disk: &mut Disk, shared: &Arc<Mutex<SharedLog>>, jobs: &[LogJob]) -> Re
                 let steps = disk.write(mem::take(&mut writing), is_closing)?;
                 let released =
                     lock(shared).written(steps, values, last_append(&jobs[begin..end]))?;
-                disk.remove(released)
+                disk.release(released);
+                // A purge can release dozens of files, on all members at once, and a busy disk takes
+                // 100 ms to remove one. With more than one for each batch, the group would stop for
+                // long enough to lose its leader and its sessions.
+                let has_purged_files = disk.remove_oldest_released()?;
+                lock(shared).has_purged_files = has_purged_files;
+                Ok::<_, Fault>(())
             })?;
             begin = end;
         }

@@ -311,6 +311,8 @@ impl Disk {
         } else {
             segment.recycle(&self.dir)?;
             self.has_spare = true;
+            // That has freed no space, which the next batch may need on a full disk.
+            return self.remove_oldest_released();
         }
         Ok(!self.released.is_empty())
     }

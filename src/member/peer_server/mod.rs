@@ -20,7 +20,7 @@ use crate::raft::rate_limit::CountGuard;
 use crate::raft::replication::network::{CHUNK_TIMEOUT, DAMAGED, method};
 use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::state::hash_checkpoints::Verdict;
-use crate::raft::state::state_machine::{SnapshotData, SnapshotMetaOf, meta};
+use crate::raft::state::state_machine::{ReceivedState, SnapshotData, SnapshotMetaOf, meta};
 use crate::raft::{EntryPayload, Types, Vote, drop_in_background, run_blocking};
 use crate::telemetry::metrics::names::Count;
 use crate::util::poison::IgnorePoison;
@@ -421,6 +421,7 @@ impl PeerServer {
         failpoint(Failpoint::SnapshotEnd);
         let guard = self.blocking(move || incoming_snapshots::finish(guard, finish)).await?;
         let (mut meta, loaded) = self.snapshots.take(from, guard).ok_or_else(not_begun)?;
+        let received = ReceivedState::new(loaded);
         if mutant(Mutant::SnapshotWithOtherMeta) {
             // The metadata claims one more entry than the snapshot contains.
             if let Some(last) = &mut meta.last_log_id {
@@ -438,7 +439,7 @@ impl PeerServer {
         )?;
         failpoint(Failpoint::SnapshotValid);
         self.context.state.metrics.count(Count::SnapshotsReceived, 1);
-        let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(Box::new(loaded)) };
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(received) };
         let answer = calls::install_full_snapshot(&self.context.raft, vote, snapshot).await;
         answer.map(|answer| answer.vote.to_bytes()).map_err(|_| self.context.stopped())
     }

@@ -30,7 +30,7 @@ use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::log::{LogStore, io_error};
 use crate::raft::state::draft::Loaded;
 use crate::raft::state::{Responder, State};
-use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, Types};
+use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, Types, drop_in_background};
 use crate::telemetry::trace::PortableSpan;
 use crate::tuning::tuning;
 use crate::util::poison::IgnorePoison;
@@ -60,7 +60,33 @@ pub(crate) enum SnapshotData {
     /// not outlive the transfer.
     View(Box<View>),
     /// The state of another member, received and validated.
-    Loaded(Box<Loaded>),
+    Loaded(ReceivedState),
+}
+
+/// A state that is removed on another thread if it is not installed. openraft drops an outdated
+/// snapshot in the task that answers heartbeats, and removing gigabytes can take seconds.
+#[derive(Debug)]
+pub(crate) struct ReceivedState(Option<Box<Loaded>>);
+
+impl ReceivedState {
+    pub(crate) fn new(loaded: Loaded) -> Self {
+        Self(Some(Box::new(loaded)))
+    }
+
+    fn into_loaded(mut self) -> Loaded {
+        *self.0.take().expect("only this call and the drop take the state")
+    }
+}
+
+impl Drop for ReceivedState {
+    fn drop(&mut self) {
+        // openraft's channel can be dropped after the runtime has ended.
+        if let Some(loaded) = self.0.take()
+            && tokio::runtime::Handle::try_current().is_ok()
+        {
+            drop_in_background(loaded);
+        }
+    }
 }
 
 /// The applied position and the membership of a view, as openraft's types.
@@ -208,7 +234,7 @@ impl StateMachine {
     ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
             let loaded = match data {
-                SnapshotData::Loaded(loaded) => *loaded,
+                SnapshotData::Loaded(received) => received.into_loaded(),
                 SnapshotData::View(view) => copy(&self.state, *view)?,
             };
             let mut content = meta(&loaded.view()?)?;

@@ -16,6 +16,7 @@ use crate::error::{Error, Reason, Result};
 use crate::types::{NodeId, Status};
 use crate::util::backoff::{Pacing, SeededRandom};
 use crate::util::vec_map::VecSet;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use std::time::Duration;
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A call with a shorter timeout can fail at an endpoint that works.
 const FAIR_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most backups whose links are kept. A backup that is dropped between two calls leaves its link behind.
+const BACKUPS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct Routing {
@@ -56,6 +59,8 @@ pub(crate) struct Routing {
     pub(super) next_reachability: Uptime,
     pub(super) next_ping: Uptime,
     direct: DirectWrites,
+    /// For each backup that is between two calls: its id, and the link to the member that has it.
+    backups: VecDeque<(u64, EndpointLink)>,
 }
 
 #[derive(Debug, Default)]
@@ -150,6 +155,10 @@ impl Routing {
         let kind = match call.request {
             Request::Watch(_) => return route(self.watches.clone(), CallKind::Watch),
             Request::KeepAlive { .. } => self.begin_renewal(call),
+            // No other member can continue a backup, and its load may be why the other calls have left.
+            Request::Backup { transfer, .. } if let Some(link) = self.take_backup(transfer) => {
+                return route(link, CallKind::Ordinary);
+            }
             _ => CallKind::Ordinary,
         };
         // Any other endpoint may be an encrypting tunnel, which writes must not bypass.
@@ -164,6 +173,19 @@ impl Routing {
         let kind = if is_movable { CallKind::Movable } else { kind };
         let search = (is_searching || is_movable).then_some(self.phase_number);
         Route { search, ..route(self.current.clone(), kind) }
+    }
+
+    /// The member at `link` has sent a chunk of a backup, and gets the next call of that backup too.
+    pub(super) fn note_backup(&mut self, transfer: u64, link: EndpointLink) {
+        if self.backups.len() == BACKUPS_MAX {
+            self.backups.pop_front();
+        }
+        self.backups.push_back((transfer, link));
+    }
+
+    fn take_backup(&mut self, transfer: u64) -> Option<EndpointLink> {
+        let at = self.backups.iter().position(|(id, _)| *id == transfer)?;
+        self.backups.remove(at).map(|(_, link)| link)
     }
 
     /// Whether the client should stop waiting for a call, whose endpoint may be silent.

@@ -19,7 +19,8 @@
 //!
 //! Watches move with the requests, but the first row leaves them behind: the random endpoint may
 //! not work either, and all watches would be registered twice. They then follow only when their
-//! own call fails, or when a check finds a quorum at another endpoint and none at theirs.
+//! own call fails, or when a check finds a quorum at another endpoint and none at theirs. A running
+//! backup never moves.
 //!
 //! ```text
 //! Router::send ─ a call begins or ends ─▶ Driver ─ event, time ─▶ Routing
@@ -102,6 +103,10 @@ impl Router {
         let stub = driver.stub(&route.link);
         let has_effect = call.request.is_write()
             || matches!(call.request, Request::MoveLeader { .. } | Request::Refound);
+        let backup = match call.request {
+            Request::Backup { transfer, .. } => Some(transfer),
+            _ => None,
+        };
         let mut unanswered = UnansweredCall(driver, Some(&route));
         let mut answer = select_biased! {
             answer = stub.call(call).fuse() => answer,
@@ -134,6 +139,9 @@ impl Router {
                 }
             }
             Ok(Response::StaleWatch(_)) => ended(CallEnd::Stale),
+            Ok(Response::BackupChunk(_)) if let Some(transfer) = backup => {
+                driver.handle(|it| it.note_backup(transfer, route.link.clone()));
+            }
             _ if matches!(route.kind, CallKind::Renewal { .. }) => ended(CallEnd::Renewed),
             _ => {}
         }

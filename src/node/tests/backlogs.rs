@@ -101,6 +101,30 @@ async fn a_quiet_watch_of_a_member_that_is_behind_gets_the_steps_that_the_leader
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_stays_at_its_member_when_the_other_calls_of_its_client_leave() {
+    use tokio::io::AsyncReadExt;
+    let mut group = Group::start(3, HEARTBEAT).await;
+    let (healthy, behind) = (group.node(group.leader().await).client(), group.follower());
+    let remote = Client::connect([&group.addresses[behind]]).await.unwrap();
+    healthy.put("saved", "").await.unwrap();
+    remote.get("saved").await.unwrap().unwrap();
+
+    // The backup waits in its first chunk until the pipe is read.
+    let (writer, mut reader) = tokio::io::duplex(1);
+    let leave_and_read = async {
+        reader.read_u8().await.unwrap();
+        let stalled = stall(group.node(behind)).await;
+        healthy.put("later", "").await.unwrap();
+        remote.get("later").await.unwrap().unwrap();
+        reader.read_to_end(&mut Vec::new()).await.unwrap();
+        drop(stalled);
+    };
+    let (backup, ()) = futures::future::join(remote.backup(writer), leave_and_read).await;
+    assert_eq!(backup.unwrap().keys, 1);
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_kept_for_an_absent_member_while_it_is_smaller_than_the_state() {
     let short_log = |_, mut builder: NodeBuilder| {
         (builder.0.code.retention.snapshot_every, builder.0.code.retention.kept) = (40, 20);

@@ -343,14 +343,18 @@ impl State {
         // A copy that has to replay as much as the whole file holds would not be smaller.
         let bytes_max = source.bytes().map_err(DefragmentError::Disk)?;
         self.catch_up(copy, &source, limits, bytes_max).await?;
-        let Some(copy) = copy.take() else { return Err(DefragmentError::Ended) };
-        if copy.store.map_bytes() < source.map_bytes() {
+        if copy.as_ref().is_some_and(|copy| copy.store.map_bytes() < source.map_bytes()) {
             return Err(DefragmentError::NoAddressSpace);
         }
+        let Some(copy) = copy.take() else { return Err(DefragmentError::Ended) };
         failpoint(Failpoint::DefragmentAsks);
         let store = copy.store.clone();
-        self.put_in_place(source, copy, limits).await?;
-        store.bytes().map_err(DefragmentError::Disk)
+        let placed = self.put_in_place(source, copy, limits).await;
+        // After a failure, `store` is the last handle of a removed file. Closing it frees all its blocks.
+        on_blocking_thread(move || {
+            placed.and_then(|()| store.bytes().map_err(DefragmentError::Disk))
+        })
+        .await
     }
 
     /// Opens a view of the tables and holds compaction back, with no flush or compaction in between.

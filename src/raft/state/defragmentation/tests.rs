@@ -470,6 +470,37 @@ async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_insta
     check(dir.path(), state, 2100).await;
 }
 
+#[tokio::test]
+async fn the_apply_thread_leaves_the_removal_of_an_outdated_copy_to_the_flush_thread() {
+    let (dir, state) = with_free_pages().await;
+    let (view, running) = state.begin_copy().await.unwrap();
+    let source = view.store();
+    let copied = state.copy(view, &source, &FAST).await.unwrap();
+    let copy_dir = copied.dir.path.clone();
+    let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
+    state.swap(installed).await.unwrap();
+
+    let blocked = hold_flushing(&state);
+    let mut switch = Box::pin(state.put_in_place(source, copied, &FAST));
+    assert!(futures::poll!(&mut switch).is_pending());
+    apply(&state, 2000..2100);
+    assert!(copy_dir.exists());
+    drop(blocked);
+    assert!(matches!(switch.await, Err(DefragmentError::Snapshot)));
+    assert!(!copy_dir.exists());
+    drop(running);
+    check(dir.path(), state, 2100).await;
+}
+
+#[tokio::test]
+async fn a_copy_with_a_smaller_memory_map_is_removed() {
+    let (dir, state) = with_free_pages().await;
+    let smaller = DefragmentLimits { map_bytes: Some(128 << 20), ..FAST };
+    assert!(matches!(state.defragment(&smaller).await, Err(DefragmentError::NoAddressSpace)));
+    assert_eq!(files(dir.path()), ["state-000001"]);
+    check(dir.path(), state, 2000).await;
+}
+
 /// A snapshot or backup that is being sent continues to read the old file.
 #[tokio::test]
 async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {

@@ -516,7 +516,12 @@ impl Applier {
             other => return self.switch = other,
         };
         if !self.core.store().is(&copy.source) {
-            let _ = answer.send(Err(DefragmentError::Snapshot));
+            // Removing the copy can take seconds, during which this thread would apply nothing.
+            let remove = move |_: &Arc<State>| {
+                drop(copy);
+                let _ = answer.send(Err(DefragmentError::Snapshot));
+            };
+            let _ = state.send_to_disk(FlushJob::Run(Arc::clone(state), Box::new(remove)));
             return;
         }
         self.switch = TableSwitch::Now;

@@ -6,7 +6,7 @@
 //!
 //! | reader | what is read ahead |
 //! |---|---|
-//! | a lookup | nothing, except [the pages of a long row](ReadAhead::fetch) |
+//! | a lookup, or a scan in a write | nothing, except [the pages of a long row](ReadAhead::fetch) |
 //! | a scan in the background | [the pages that follow](ReadAhead::prefetcher), while its rows lie one after the other |
 //! | a scan for a caller | [the region around each row](ReadAhead::for_scan), but each region of the file only once |
 //!
@@ -118,6 +118,11 @@ impl ReadAhead {
         if row.len() > LONG_ROW_BYTES {
             self.request(pages_of(row, rustix::param::page_size()));
         }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_requested_a_region(&self) -> bool {
+        self.requested_regions.iter().any(|bits| bits.load(Relaxed) != 0)
     }
 
     fn request(&self, pages: Range<usize>) {

@@ -613,6 +613,7 @@ impl<'core> Writer<'core> {
             txn: self.txn,
             tables: self.tables,
             read_ahead: self.read_ahead,
+            reads_regions: false,
             revision: self.revision(),
             compact_revision: self.head.compact_revision,
         }

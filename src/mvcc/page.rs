@@ -32,7 +32,7 @@ impl Reader<'_> {
     pub(super) fn page(&self, op: &RangeOp) -> Result<Page, Fault> {
         let (listing, count) = self.list(op, &ScanLimit::for_read())?;
         let is_scan = listing.kept.len() >= SCAN_ROWS_MIN || listing.kept_bytes >= SCAN_BYTES_MIN;
-        let _scan = is_scan.then(|| self.read_ahead.for_scan());
+        let _scan = (is_scan && self.reads_regions).then(|| self.read_ahead.for_scan());
         let (entries, more) = listing.finish()?;
         Ok(Page::new(entries, more, count, self.revision))
     }

@@ -58,6 +58,9 @@ pub(super) struct Reader<'a> {
     pub(super) txn: &'a RoTxn<'a>,
     pub(super) tables: Tables,
     pub(super) read_ahead: &'a ReadAhead,
+    /// Whether scans read the regions around their rows. The thread that applies entries does not:
+    /// a region has 64 times the bytes of a page, and all later writes would wait for them.
+    pub(super) reads_regions: bool,
     /// The newest visible revision. For the thread that applies entries, this revision can be unfinished.
     pub(super) revision: Revision,
     pub(super) compact_revision: Revision,
@@ -227,7 +230,7 @@ impl<'a> Reader<'a> {
         if let Some(at) = self.past(at) {
             return self.scan_past(range, order, at, scan_limit, visit);
         }
-        let mut count_row = self.read_ahead.row_counter();
+        let mut count_row = self.row_counter();
         self.scan_latest(range, order, &mut |key, found| {
             count_row(key);
             match scan_limit.count_key() {
@@ -235,6 +238,12 @@ impl<'a> Reader<'a> {
                 enough @ ControlFlow::Break(()) => Ok(enough),
             }
         })
+    }
+
+    /// See [`ReadAhead::row_counter`].
+    fn row_counter(&self) -> impl FnMut(&[u8]) {
+        let mut count_row = self.reads_regions.then(|| self.read_ahead.row_counter());
+        move |key| count_row.iter_mut().for_each(|count_row| count_row(key))
     }
 
     /// Scans the newest revision: the rows of `latest`, overridden by the changes in the memtables.
@@ -315,7 +324,7 @@ impl<'a> Reader<'a> {
         let mut tombstones = self.cursor(Table::Tombstones, range, order)?;
         let changes = self.memtables.changes(tables::bounds(range), order);
         let mut here = changes.map(|(key, _)| key).peekable();
-        let mut count_row = self.read_ahead.row_counter();
+        let mut count_row = self.row_counter();
         loop {
             let heads = [now.key(), tombstones.key(), here.peek().map(|key| &***key)];
             let first = heads.into_iter().flatten().min_by(|one, two| order.compare(one, two));

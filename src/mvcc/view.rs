@@ -213,6 +213,7 @@ impl View {
             txn: &self.txn,
             tables: self.version.store.tables,
             read_ahead: self.version.store.read_ahead(),
+            reads_regions: true,
             revision: head.revision,
             compact_revision: head.compact_revision,
         }

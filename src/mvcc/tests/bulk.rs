@@ -43,6 +43,28 @@ fn a_command_sees_the_effects_of_earlier_commands_in_the_same_batch() {
     lab.view().verify().unwrap();
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn the_scans_of_reads_request_regions_of_the_file_and_those_of_writes_do_not() {
+    let filled = || {
+        let mut lab = Lab::with_map(MAP_BYTES);
+        lab.batch((0..1000).map(|number| single(Op::put(format!("k{number:03}"), "v"))));
+        lab
+    };
+    let has_requested = |lab: &Lab| lab.store().read_ahead().has_requested_a_region();
+    for op in [Op::range(..), Op::range(..).count_only(), Op::range(..).at(Revision::from(9))] {
+        let mut lab = filled();
+        let write = txn([], [op.clone(), Op::delete(KeyRange::prefix("k1"))], []);
+        lab.batch([Command::Txn(write), single(Op::delete(KeyRange::from("k2".."k6")))]);
+        assert!(!has_requested(&lab), "{op:?}");
+        assert_eq!(lab.page(Op::range(..).count_only()).count, 500);
+
+        let lab = filled();
+        lab.page(op.clone());
+        assert!(has_requested(&lab), "{op:?}");
+    }
+}
+
 #[test]
 fn a_watch_of_a_long_history_gets_each_event_once_in_order_over_several_reads() {
     let events = if is_thorough() { 100_000 } else { 25_000 };

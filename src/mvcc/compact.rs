@@ -213,6 +213,11 @@ impl Store {
         Ok(false)
     }
 
+    /// A value that changes whenever the steps begin another kind of work.
+    pub(crate) fn sweep_stage(&self) -> impl PartialEq + Send + use<> {
+        std::mem::discriminant(&*self.pending.sweep.lock().ignore_poison())
+    }
+
     /// The step while no sweep runs. It removes a small compaction at once, and begins a sweep for a large one.
     fn begin_compacting(&self, sweep: &mut Sweep, rows_max: usize) -> Result<bool, Fault> {
         let head: Head = self.read_head()?.0;

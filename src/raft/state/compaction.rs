@@ -19,8 +19,8 @@
 //!
 //! No progress is stored. Compacted history is at the front of the tables, so a restarted member looks for it there.
 //!
-//! Invariant: as long as there are pauses, each step occupies the flush thread for only a few milliseconds, whatever
-//! the rows contain.
+//! A flush waits for the current step, and writes may wait for that flush. So the steps are sized by their duration: a
+//! row can cost a microsecond in memory, or a millisecond if its page has to be read.
 
 use super::State;
 use super::threads::{FlushJob, replying};
@@ -37,6 +37,8 @@ use tokio::time::{Instant, sleep};
 
 /// The intended duration of a step.
 const STEP: Duration = Duration::from_millis(10);
+/// The same if there are no pauses. Larger steps need fewer syncs, and so free the space sooner.
+const HURRIED_STEP: Duration = Duration::from_millis(500);
 /// The largest step removes this many times as many rows as the smallest.
 const ROWS_SPAN: usize = 16;
 /// A group writes fast if it creates this many revisions in a second.
@@ -58,20 +60,22 @@ impl StepSize {
 
     /// Returns the pause after a step that took `took`, and sizes the next step so that it takes about `STEP`.
     ///
-    /// `is_waited_for` means that writes need the space; it turns the pauses off. Without pauses
-    /// the steps double in size, up to the maximum: larger steps need fewer syncs, and so free the space sooner.
+    /// `is_waited_for` means that writes need the space; it turns the pauses off.
     fn after(&mut self, took: Duration, is_waited_for: bool) -> Duration {
         if is_waited_for {
             self.rests = 0;
         }
-        let factor = match self.rests {
-            0 => 2.0,
-            _ => STEP.as_secs_f64() / took.as_secs_f64().max(1e-6),
-        };
+        let intended = if self.rests == 0 { HURRIED_STEP } else { STEP };
+        let factor = intended.as_secs_f64() / took.as_secs_f64().max(1e-6);
         let rows = (self.rows as f64 * factor.clamp(0.5, 2.0)) as usize;
         let rows_min = tuning().compaction_rows_min;
         self.rows = rows.clamp(rows_min, rows_min * ROWS_SPAN);
         took * self.rests
+    }
+
+    /// Makes the next step the smallest one, because earlier steps say nothing about its cost.
+    fn start_small(&mut self) {
+        self.rows = tuning().compaction_rows_min;
     }
 
     /// Halves the pauses. Called when a new compaction arrives before the rows of the previous one are removed.
@@ -87,10 +91,12 @@ pub(crate) fn compact_in_steps(state: Arc<State>) -> BoxFuture<'static, ()> {
         loop {
             let mut requested = *requests.borrow_and_update();
             let mut step_size = StepSize::new();
+            let stage = || state.store().map(|store| store.sweep_stage()).ok();
             loop {
                 while is_worth_waiting(&state).await {}
                 // This cannot fail, because `state` has the sender.
                 _ = state.is_copying.subscribe().wait_for(|is_copying| !is_copying).await;
+                let stage_before = stage();
                 // An error needs no report here: the operation that failed has already reported its
                 // fault.
                 let Ok((is_done, took)) = state.compact_step(step_size.rows).await else { return };
@@ -102,7 +108,12 @@ pub(crate) fn compact_in_steps(state: Arc<State>) -> BoxFuture<'static, ()> {
                     step_size.hurry();
                 }
                 let is_waited_for = state.is_space_scarce.load(Ordering::Relaxed);
-                sleep(step_size.after(took, is_waited_for)).await;
+                let pause = step_size.after(took, is_waited_for);
+                // Listing a value takes a small part of a page, and deleting it can take a whole one.
+                if stage() != stage_before {
+                    step_size.start_small();
+                }
+                sleep(pause).await;
             }
             // `Release`: a thread that sees the new `completed` also sees the sizes of the tables
             // after the last step.
@@ -194,7 +205,7 @@ mod tests {
         assert_eq!(step_size.rows, 8000);
         (0..3).for_each(|_| step_size.hurry());
         assert_eq!(step_size.after(STEP, false), STEP);
-        // Without pauses the steps grow to their maximum size, so that each sync of a slow disk frees the most space.
+        // Without pauses the steps grow, so that each sync of a slow disk frees the most space.
         let slow = Duration::from_millis(50);
         let mut waited_for = StepSize::new();
         ten_steps(&mut waited_for, Duration::from_millis(1));
@@ -203,5 +214,18 @@ mod tests {
             (0..10).for_each(|_| assert_eq!(step_size.after(slow, is_waited_for), Duration::ZERO));
             assert_eq!(step_size.rows, 8000, "the largest step");
         }
+    }
+
+    #[test]
+    fn steps_without_pauses_stay_short_if_each_row_has_to_be_read_from_the_disk() {
+        let mut step_size = StepSize::new();
+        (0..10).for_each(|_| _ = step_size.after(Duration::ZERO, true));
+        step_size.start_small();
+        for _ in 0..10 {
+            let took = Duration::from_micros(500) * u32::try_from(step_size.rows).unwrap();
+            assert!(took <= HURRIED_STEP, "{took:?}");
+            step_size.after(took, true);
+        }
+        assert_eq!(step_size.rows, 1000);
     }
 }

@@ -140,7 +140,7 @@ sim.seeds.run = $(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
 # 20 to 100 seeds of each scenario, with the build of CI. `cargo test` would wait for a build that
 # runs beside it, so this part calls the program itself.
 SHORT_RUNS = takeover:40 replicas:100 auth:30 transact:30 recipes:30 anchor:50 saves:20 \
-	lasting:24 failover:30 rollouts:20 slow:21 settings:20
+	lasting:24 failover:30 rollouts:20 slow:21 settings:20 deadlines:30 deadlines-anchor:6
 define sim.short.run
 set -e -o pipefail; \
 program=$$(.ci/shared-build cargo test --locked --workspace --test sim --no-run --message-format json-render-diagnostics | \
@@ -157,11 +157,11 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 	--test sim -- --nocapture
 LONG_RUNS ?= general:1000 takeover:10000 versions:5000 auth:5000 transact:2000 \
 	recipes:5000 replicas:10000 anchor:10000 saves:4000 lasting:5000 failover:5000 rollouts:3000 slow:5000 \
-	settings:3000
-# The 20,700 seeds of `release-check`.
+	settings:3000 deadlines:5000 deadlines-anchor:2000
+# The 22,000 seeds of `release-check`.
 RELEASE_RUNS = general:300 takeover:1000 versions:500 auth:400 transact:200 \
 	recipes:800 replicas:3500 anchor:4500 saves:1500 lasting:2000 failover:1500 rollouts:1000 slow:3000 \
-	settings:500
+	settings:500 deadlines:1000 deadlines-anchor:300
 define sim.long.run
 set -e; for run in $(LONG_RUNS); do SCENARIO=$${run%:*} SEEDS=$${run#*:} FROM=$(FROM) $(LONG) --exact seeds; done
 endef
@@ -342,8 +342,9 @@ UPGRADE_THREADS ?= 2
 # $(call upgrade_tests,COMMIT) runs the tests with the program of that release as the old one.
 upgrade_tests = OLD_MEMBER=$(CURDIR)/target/released/member-$1 \
 	cargo test --locked --workspace --test upgrade -- --ignored --nocapture --test-threads $(UPGRADE_THREADS)
-upgrade.rolling.build = tests/released/build $(RELEASED)
-upgrade.rolling.run = $(call upgrade_tests,$(RELEASED)) --skip refusal::
+upgrade.rolling.build = tests/released/build $(RELEASED) && tests/released/build --writer $(RELEASED)
+upgrade.rolling.run = OLD_WRITER=$(CURDIR)/target/released/writer-$(RELEASED) \
+	$(call upgrade_tests,$(RELEASED)) --skip refusal::
 
 # The newest release whose format level this version refuses: 0.1.5.
 TOO_OLD = ed280927
@@ -378,9 +379,9 @@ builds.platforms.run = .ci/platforms $(PLATFORMS)
 builds.oldest.build = $(if $(STAGE),.ci/oldest --no-run)
 builds.oldest.run = .ci/oldest
 
-## Repeat measurements of the manual: takeover floors puts steady recovery readers maps fleet overload shards test-groups
+## Repeat measurements of the manual: takeover floors puts steady recovery readers maps expiry fleet overload shards test-groups
 measure:
-	$(call parts,takeover floors puts steady recovery readers maps fleet overload shards test-groups)
+	$(call parts,takeover floors puts steady recovery readers maps expiry fleet overload shards test-groups)
 
 BENCH_BUILD = cargo build $(OPTIMIZED) --bin quorate-bench
 
@@ -403,6 +404,9 @@ measure.floors.run = $(RELEASE)/quorate-bench floors $(OPTIONS)
 # Pages, mirrors and typed changes of large maps.
 measure.maps.build = $(BENCH_BUILD)
 measure.maps.run = $(RELEASE)/quorate-bench maps $(OPTIONS)
+# Keys with a deadline: the rate of puts, and how soon they expire.
+measure.expiry.build = $(BENCH_BUILD)
+measure.expiry.run = $(RELEASE)/quorate-bench expiry $(OPTIONS)
 # Puts that wait for an anchor in PostgreSQL. `quorate-bench puts --help` explains OPTIONS.
 measure.puts.build = $(BENCH_BUILD)
 measure.puts.run = $(RELEASE)/quorate-bench puts $(OPTIONS)

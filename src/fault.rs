@@ -100,6 +100,8 @@ named! {
         ReadWithoutIndex, LeaseReadWithoutConditions,
         // Leases and locks.
         ExpireOutlivesTerm, NewLeaderShortensLeases, LockWithoutRecheck,
+        // Keys with a deadline.
+        LeadersClockDecides, LoneJumpCounts, ReadsSeeOverdueKeys, WritesSeeOverdueKeys,
         // History and watches.
         WatchSkipsWhenItResumes, LateFollowIsAnswered, CompactionOneTooFar,
         DeferredRowsAreNotRebuilt,

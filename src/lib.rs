@@ -170,9 +170,9 @@ pub use recipes::{MapChange, MapCursor};
 #[cfg(all(feature = "node", unix))]
 pub use replica::{Autopilot, Replica};
 pub use types::{
-    Changes, Comparand, Compare, Consistency, Event, FencingToken, GroupEvent, Health, KeyRange,
-    KeyValue, LeaderLoss, LeaseId, LeaseStatus, NodeId, Op, OpResult, Page, Problem, Revision,
-    SortBy, TxnOutcome, limits,
+    Changes, Comparand, Compare, Consistency, Event, Expiry, FencingToken, GroupEvent, Health,
+    KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus, NodeId, Op, OpResult, Page, Problem,
+    Revision, SortBy, TxnOutcome, limits,
 };
 #[doc(hidden)]
 pub use util::text;

@@ -42,6 +42,7 @@ documents! {
     discovery: "docs/discovery.md",
     election: "docs/election.md",
     existing: "docs/existing.md",
+    expiry: "docs/expiry.md",
     guarantees: "docs/guarantees.md",
     health: "docs/health.md",
     how_it_works: "docs/how-it-works.md",

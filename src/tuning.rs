@@ -40,6 +40,8 @@ pub struct Tuning {
     /// Once an `Expire` command has deleted this many keys, it skips its remaining leases. It affects the result of a
     /// log entry.
     pub expired_keys_max: u64,
+    /// The most keys that one `ExpireKeys` command deletes. Other writes wait for it.
+    pub overdue_keys_max: u32,
     /// The shortest time to live of a long lease, whose deadline the Raft leader writes into the log.
     pub long_lease_ttl: Duration,
     /// The group drops the state that deduplicates a client's writes after this long without a write.
@@ -173,6 +175,7 @@ impl Tuning {
         cache_indexed_bytes: 1 << 20,
         read_keys_max: limits::READ_KEYS_MAX,
         expired_keys_max: limits::DELETED_KEYS_MAX,
+        overdue_keys_max: 2000,
         long_lease_ttl: Duration::from_secs(30),
         client_idle: limits::CLIENT_IDLE,
         direct_write_calls: 32,
@@ -250,6 +253,7 @@ impl Tuning {
         deferral: DeferralTuning::SMALL,
         compaction_rows_min: 2,
         apply_bytes: 200,
+        overdue_keys_max: 3,
         long_lease_ttl: Duration::from_millis(1500),
         client_idle: Duration::from_secs(30),
         direct_write_calls: 3,

@@ -17,6 +17,7 @@ mod churn;
 mod common;
 mod compare;
 mod etcd;
+mod expiry;
 mod fleet;
 mod floors;
 mod group;
@@ -93,6 +94,8 @@ enum Command {
     Endurance(endurance::Options),
     /// Measure pages, mirrors and typed changes of maps of several sizes.
     Maps(maps::Options),
+    /// Measure puts with a deadline, and how soon keys expire.
+    Expiry(expiry::Options),
     /// Time each feature beside the raw requests that it needs, and print the worst ratio first.
     Floors(floors::Options),
     /// Run workloads on this build of quorate and on another one, taking turns, and print the ratios.
@@ -207,6 +210,7 @@ fn main() -> ExitCode {
         Command::Endurance(options) => in_runtime(endurance::endurance(options)),
         Command::EnduranceMember => run(Builder::new_multi_thread(), size::member::serve()),
         Command::Puts(options) => run(Builder::new_multi_thread(), puts::puts(options)),
+        Command::Expiry(options) => run(Builder::new_multi_thread(), expiry::expiry(options)),
         Command::Maps(options) => run(Builder::new_multi_thread(), maps::maps(options)),
         Command::Floors(options) => in_runtime(floors::floors(options)),
         Command::FloorsProcess => run(Builder::new_multi_thread(), floors::process::serve()),

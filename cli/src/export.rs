@@ -3,7 +3,7 @@
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::keys::{self, ENTRIES_AT_ONCE};
-use crate::output::{Output, counted};
+use crate::output::{Output, counted, moment};
 use crate::{escape, moved_recipes, progress};
 use futures::StreamExt;
 use quorate::{KeyRange, Revision};
@@ -45,6 +45,9 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
             }
             let mut object = json!({});
             escape::set_bytes(&mut object, "key", &entry.key);
+            if let Some(deadline) = entry.expires_at {
+                object["expires_at"] = moment(deadline).into();
+            }
             let value = moved_recipes::exported_value(&entry).map_or(entry.value, Into::into);
             escape::set_bytes(&mut object, "value", &value);
             text += &(escape::json(&object) + "\n");

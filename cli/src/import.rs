@@ -11,9 +11,9 @@ use crate::failure::{Exit, Failure};
 use crate::input::{self, JSON_BYTES_MAX};
 use crate::moved_recipes::{RecipeKey, RecipeNeeds};
 use crate::output::{Output, counted};
-use crate::{escape, paths, progress, syntax};
+use crate::{escape, paths, progress, syntax, typed};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate::{Client, Op, Reason, limits};
+use quorate::{Client, Expiry, Op, Reason, limits};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::HashMap;
@@ -52,12 +52,14 @@ struct Fields {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    expires_at: Option<String>,
 }
 
 struct Record {
     line: u64,
     key: Vec<u8>,
     value: Vec<u8>,
+    expiry: Expiry,
 }
 
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
@@ -126,7 +128,7 @@ fn check(source: impl Read, copy: &File, needs: &mut RecipeNeeds) -> Result<u64,
     let mut records = Records::of(bar.wrap_read(source));
     let mut copy = BufWriter::new(copy);
     let mut lines = HashMap::new();
-    while let Some(Record { line, key, value }) = records.next(&mut copy)? {
+    while let Some(Record { line, key, value, .. }) = records.next(&mut copy)? {
         needs.add(&key, &value);
         if let Some(first) = lines.get(&key) {
             let key = escape::bytes(&key);
@@ -153,7 +155,7 @@ async fn write(client: &Client, file: &File, count: u64) -> Result<(), Failure> 
                 && (keys == 0 || !it.begins_batch())
         }) {
             (keys, room) = (keys + 1, room - record.bytes());
-            txn = txn.then(Op::put(record.key, record.value));
+            txn = txn.then(Op::put(record.key, record.value).expiry(record.expiry));
             next = records.next(&mut io::sink())?;
         }
         _ = txn.await.map_err(|error| stopped(error.into(), line, bar.position()))?;
@@ -251,7 +253,10 @@ impl Record {
                 ),
             })?;
         let key = field("key", fields.key, fields.key_base64)?;
-        let record = Self { line, key, value: field("value", fields.value, fields.value_base64)? };
+        let value = field("value", fields.value, fields.value_base64)?;
+        let deadline = fields.expires_at.as_deref().map(typed::moment).transpose();
+        let deadline = deadline.map_err(|advice| format!("`expires_at` is wrong: {advice}"))?;
+        let record = Self { line, key, value, expiry: deadline.map_or(Expiry::Never, Expiry::At) };
         match record.refusal() {
             Some(reason) => Err(quorate::Error::from(reason).to_string()),
             None => Ok(Some(record)),

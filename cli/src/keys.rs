@@ -7,7 +7,8 @@ use crate::delete_in_pieces;
 use crate::expiries::Expiries;
 use crate::failure::{Exit, Failure};
 use crate::ids::TypedLease;
-use crate::output::{Output, Table, counted, millis, or_dash, rounded};
+use crate::lifetime::Lifetime;
+use crate::output::{Output, Table, counted, millis, moment, or_dash, rounded};
 use crate::survey::confirm_majority;
 use crate::{escape, histories, hook, progress, typed};
 use base64::Engine;
@@ -288,10 +289,10 @@ async fn print_entries(
     while let Some(part) = parts.next().await {
         bar.iter().for_each(|bar| bar.inc(part.len() as u64));
         let mut text = String::new();
-        expiries.fetch(part.iter().flatten().filter_map(|entry| entry.lease)).await;
+        expiries.fetch(part.iter().flatten()).await;
         for entry in part {
             let entry = entry?;
-            let left = entry.lease.and_then(|lease| expiries.of(lease));
+            let left = expiries.of(&entry);
             if out.is_json() {
                 text += std::mem::replace(&mut comma, ",");
                 let mut object = entry_json(&entry, !args.keys_only);
@@ -307,9 +308,16 @@ async fn print_entries(
             } else {
                 let (key, value) = (escape::bytes(&entry.key), escape::bytes(&entry.value));
                 // Without spaces, a script can still split the line into its columns.
-                let left = left.map_or("?".to_owned(), |left| rounded(left).replace(' ', ""));
-                let (lease, left) = (or_dash(entry.lease), or_dash(entry.lease.and(Some(left))));
-                table.row([key, entry.mod_revision.to_string(), lease, left, value]);
+                let left = left.map(|left| rounded(left).replace(' ', ""));
+                let unknown = entry.expires_at.map(moment).or(entry.lease.map(|_| "?".to_owned()));
+                let expires = or_dash(left.or(unknown));
+                table.row([
+                    key,
+                    entry.mod_revision.to_string(),
+                    or_dash(entry.lease),
+                    expires,
+                    value,
+                ]);
             }
         }
         if out.is_json() { out.raw(text)? } else { table.print(out)? }
@@ -323,6 +331,7 @@ pub(crate) fn entry_json(entry: &KeyValue, has_value: bool) -> Value {
         "mod_revision": entry.mod_revision,
         "version": entry.version,
         "lease": entry.lease.map(|lease| lease.to_string()),
+        "expires_at": entry.expires_at.map(moment),
     });
     escape::set_bytes(&mut object, "key", &entry.key);
     if has_value {
@@ -340,15 +349,12 @@ pub(crate) struct Put {
     value: Option<OsString>,
     /// Attach the key to this lease
     #[arg(long, value_name = "ID", value_parser = TypedLease::parse, allow_negative_numbers = true)]
+    #[arg(conflicts_with = "lifetime")]
     lease: Option<TypedLease>,
-    /// Attach the key to a new lease, so that it is deleted after this time
-    #[arg(long, value_name = "TIME", value_parser = typed::duration, conflicts_with = "lease")]
-    ttl: Option<Duration>,
-    /// Keep the expiry or the lease of the key, which has to exist
-    #[arg(long, alias = "ignore-lease", conflicts_with_all = ["lease", "ttl", "if_absent"])]
-    keep_ttl: bool,
+    #[command(flatten)]
+    lifetime: Lifetime,
     /// Only if the key does not exist
-    #[arg(long, conflicts_with = "condition")]
+    #[arg(long, conflicts_with_all = ["condition", "keep_ttl"])]
     if_absent: bool,
     #[command(flatten)]
     condition: Condition,
@@ -363,38 +369,22 @@ pub(crate) async fn put(args: Put, connection: &Connection, out: Output) -> Resu
         None => read_value(out)?,
     };
     let client = connection.connect().await?;
-    let granted = match args.ttl {
-        Some(ttl) => Some(client.lease_grant(ttl).await?),
-        None => None,
-    };
     let lease = match &args.lease {
         Some(typed) => Some(typed.resolve(&client).await?),
-        None => granted.map(|it| it.id),
+        None => None,
     };
-    let mut put = lease.into_iter().fold(Op::put(&key, value), Op::lease);
-    if args.keep_ttl {
-        put = put.ignore_lease();
+    if lease.is_none() && !args.if_absent {
+        args.lifetime.check(&client, &key).await?;
     }
+    let put = match lease {
+        Some(lease) => Op::put(&key, value).lease(lease),
+        None => args.lifetime.applied_to(Op::put(&key, value)),
+    };
     let mut compares = args.condition.compares(&key);
     compares.extend(args.if_absent.then(|| Compare::absent(&key[..])));
     let written = write_if(&client, &key, compares, put).await;
-    if let (Err(failure), Some(granted)) = (&written, granted)
-        && !failure.is(Exit::OutcomeUnknown)
-    {
-        // If this fails too, the empty lease expires by itself.
-        let _ = client.lease_revoke(granted.id).await;
-    }
-    let (revision, _) =
-        written.map_err(|failure| match args.keep_ttl && failure.is(Exit::NotFound) {
-            true => {
-                failure.hint("it may have expired: to create it, pass --ttl in place of --keep-ttl")
-            }
-            false => failure,
-        })?;
-    let mut text = format!("written at revision {revision}");
-    if let Some(granted) = granted {
-        text += &format!(", with lease {} for {}", granted.id, rounded(granted.ttl));
-    }
+    let (revision, _) = written.map_err(|failure| args.lifetime.explain(failure))?;
+    let text = format!("written at revision {revision}{}", args.lifetime.summary());
     out.either(text, &json!({ "revision": revision, "lease": lease.map(|it| it.to_string()) }))
 }
 

@@ -31,6 +31,7 @@ mod interrupt;
 mod jobs;
 mod keys;
 mod leases;
+mod lifetime;
 mod login;
 mod members;
 mod moved_recipes;

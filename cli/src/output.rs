@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use serde_json::{Value, json};
 use std::fmt::{Display, Write as _};
 use std::io::{self, Write};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 const SIGPIPE: i32 = 13;
 /// A longer cell shifts the rest of its own row, and does not widen the column for all rows.
@@ -132,6 +132,11 @@ pub(crate) fn rounded(time: Duration) -> String {
         0 => format!("{}ms", time.as_millis()),
         seconds => humantime::format_duration(Duration::from_secs(seconds)).to_string(),
     }
+}
+
+/// The deadline of a key, in UTC and to the millisecond.
+pub(crate) fn moment(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time).to_string()
 }
 
 /// A duration for JSON, whose fields end with `_ms`.

@@ -14,15 +14,16 @@ use crate::ids::TypedLease;
 use crate::keys::entry_json;
 use crate::output::{Output, Table, counted};
 use crate::{escape, input, typed};
-use quorate::{Client, Comparand, Compare, KeyRange, Op, OpResult, TxnOutcome, limits};
+use quorate::{Client, Comparand, Compare, Expiry, KeyRange, Op, OpResult, TxnOutcome, limits};
 use serde_json::{Value, json};
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
 const CONDITION: &str = "a condition is value, mod, create, version or lease, the key in parentheses, =, !=, < or >, \
     and the operand, as in value(\"a\") = \"1\"";
-const OPERATION: &str = "an operation is `put KEY VALUE [--lease ID]`, `get KEY [--prefix]` or `delete KEY [--prefix]`, \
-    with quotes around a word that has spaces";
+const OPERATION: &str = "an operation is `put KEY VALUE`, `get KEY [--prefix]` or `delete KEY [--prefix]`, \
+    with quotes around a word that has spaces. A put takes one of --lease ID, --ttl TIME, \
+    --expires-at MOMENT, --keep-ttl and --no-ttl";
 const PARTS: &str =
     "one empty line ends the conditions, also if there are none, and one ends the first operations";
 
@@ -199,9 +200,18 @@ async fn operation(text: &str, client: &Client) -> Result<Op, Failure> {
         words = vec!["put", key, value, flag, id];
     }
     Ok(match words[..] {
-        ["put", key, value] => Op::put(key, value.to_owned()),
-        ["put", key, value, "--lease", id] => {
-            Op::put(key, value.to_owned()).lease(lease(id, client).await?)
+        ["put", key, value, ref flag @ ..] => {
+            let put = Op::put(key, value.to_owned());
+            match *flag {
+                // As in etcd's API, an edit does not make a key permanent.
+                [] => put.keep_deadline(),
+                ["--lease", id] => put.lease(lease(id, client).await?),
+                ["--ttl", time] => put.ttl(typed::duration(time).map_err(Failure::usage)?),
+                ["--expires-at", end] => put.expiry(typed::moment(end).map_err(Failure::usage)?),
+                ["--keep-ttl" | "--ignore-lease"] => put.expiry(Expiry::Keep),
+                ["--no-ttl"] => put,
+                _ => return Err(Failure::usage(OPERATION)),
+            }
         }
         // A shell variable that is not set makes the prefix empty.
         ["delete" | "del", "", "--prefix"] => {

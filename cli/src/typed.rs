@@ -1,7 +1,12 @@
 //! Parses values as people type them: with white space around them, and in any letter case.
 
+use jiff::civil;
+use jiff::fmt::temporal::Pieces;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The last millisecond of the year 9999, since 1970. Each deadline is earlier.
+const MOMENTS_END: Duration = Duration::from_millis(253_402_300_799_999);
 
 /// Splits a list at commas, semicolons and white space.
 pub(crate) fn list(text: &str) -> impl Iterator<Item = &str> {
@@ -29,6 +34,23 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         }
         _ => humantime::parse_duration(&text)
             .map_err(|_| "write a number and a unit, such as 500ms, 10s or 2m".to_owned()),
+    }
+}
+
+/// Parses a date with a time and an offset from UTC. A moment before 1970 becomes its beginning.
+pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
+    const FORM: &str = "such as 2030-01-31T18:00:00Z or 2030-01-31T19:00:00+01:00";
+    // jiff's `Timestamp` ends a day before the year 9999 does, and people write that day for "never".
+    let pieces =
+        Pieces::parse(text.trim()).map_err(|_| format!("write a date and a time, {FORM}"))?;
+    let Some((time, offset)) = pieces.time().zip(pieces.to_numeric_offset()) else {
+        return Err(format!("write the time of day and the time zone too, {FORM}"));
+    };
+    let local = pieces.date().to_datetime(time).duration_since(civil::date(1970, 1, 1).into());
+    let since_1970 = local - jiff::SignedDuration::from_secs(offset.seconds().into());
+    match Duration::try_from(since_1970).unwrap_or_default() {
+        since_1970 if since_1970 < MOMENTS_END => Ok(UNIX_EPOCH + since_1970),
+        _ => Err("write a moment before the end of the year 9999".to_owned()),
     }
 }
 
@@ -69,6 +91,16 @@ mod tests {
         assert_eq!(duration("0"), Ok(Duration::ZERO));
         assert!(duration("5").unwrap_err().contains("5s or 5ms"));
         assert!(duration("-5s").is_err() && duration("").is_err());
+    }
+
+    #[test]
+    fn moments_need_a_time_zone_in_any_case() {
+        let expected = Ok(UNIX_EPOCH + Duration::from_secs(86_400 + 60));
+        for text in ["1970-01-02T00:01:00Z", " 1970-01-02 00:01z\r", "1970-01-01T19:01:00-05:00"] {
+            assert_eq!(moment(text), expected, "{text:?}");
+        }
+        assert!(moment("1970-01-02").unwrap_err().contains("time zone"));
+        assert!(moment("2030-02-30T00:00:00Z").is_err() && moment("86460").is_err());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::auth::{PolicyChange, TokenChange};
 use super::level::Level;
-use crate::types::{LeaseId, OpKind, Revision, TxnOp};
+use crate::types::{LeaseId, Moment, OpKind, Revision, TxnOp};
 use std::time::Duration;
 
 /// The version of the encoding of [`Proposal`]. To add a field, append it to the encoding and increase this number.
@@ -94,6 +94,9 @@ pub(crate) enum Command {
     TokenTick { deciding_term: u64 },
     /// Store the leader's clock of the leases, and deadlines on that clock. A member never forwards this command.
     LeaseTick(LeaseTick),
+    /// Delete the keys whose deadlines are at or before `time`, which the group's time has reached. The command deletes
+    /// at most `keys_max` of them, so that other writes get their turn. A member never forwards this command.
+    ExpireKeys { time: Moment, keys_max: u32 },
 }
 
 /// What a later leader needs to continue the time of long leases, instead of starting it again.
@@ -151,7 +154,8 @@ impl Command {
             | Self::Policy(_)
             | Self::Tokens(_)
             | Self::TokenTick { .. }
-            | Self::LeaseTick(_) => false,
+            | Self::LeaseTick(_)
+            | Self::ExpireKeys { .. } => false,
         }
     }
 }

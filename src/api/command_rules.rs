@@ -3,7 +3,9 @@
 use super::command::Command;
 use super::key::check_key;
 use crate::error::Reason;
-use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
+use crate::types::{
+    KeyRange, Moment, Op, OpKind, Operand, PutDeadline, PutOp, RangeOp, TxnOp, limits,
+};
 use crate::util::erased::sort_by;
 use bytes::Bytes;
 
@@ -21,6 +23,7 @@ pub(crate) fn check_command(command: &Command) -> Result<(), Reason> {
         | Command::Tokens(_)
         | Command::TokenTick { .. }
         | Command::LeaseTick(_)
+        | Command::ExpireKeys { .. }
         | Command::Revoke(_)
         | Command::Compact(_)
         | Command::Register
@@ -108,11 +111,32 @@ fn check_put(put: &PutOp) -> Result<usize, Reason> {
     if put.ignore_lease && put.lease.is_some() {
         return Err(Reason::LeaseProvided);
     }
+    if let Some(deadline) = put.deadline {
+        if put.ignore_lease || put.lease.is_some() {
+            let detail = "a key has a deadline or a lease: leave out `lease`, `ignore_lease` and \
+                          `Expiry::Keep`, or the new deadline";
+            return Err(Reason::BadOption { detail: detail.to_owned() });
+        }
+        check_deadline(deadline)?;
+    }
     within(put.value.len(), limits::REQUEST_BYTES_MAX, |actual, limit| Reason::ValueTooLarge {
         actual,
         limit,
     })?;
     Ok(put.key.len() + put.value.len())
+}
+
+/// Refuses a deadline that no key can have.
+pub(crate) fn check_deadline(deadline: PutDeadline) -> Result<(), Reason> {
+    match deadline {
+        PutDeadline::After(time) if time.is_zero() => {
+            let detail = "the time to live of a key is zero: set a longer one, or delete the key";
+            Err(Reason::BadOption { detail: detail.to_owned() })
+        }
+        PutDeadline::After(time) if time > limits::TTL_MAX => Err(Reason::TtlTooLarge),
+        PutDeadline::At(Moment::MAX) => Err(Reason::TtlTooLarge),
+        PutDeadline::After(_) | PutDeadline::At(_) | PutDeadline::Keep => Ok(()),
+    }
 }
 
 /// Checks a range. A range of a single key must name a valid key. The bounds of other ranges need not be valid keys:

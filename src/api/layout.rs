@@ -8,6 +8,7 @@
 
 use super::command::PROPOSAL_VERSION;
 use super::encoded::{EncodedProposal, WriteFlags};
+use super::lifetime::{read_lifetime, write_lifetime};
 use super::{
     Command, Cursor, CursorId, CursorUpdate, Join, LeaseTick, MembershipChange, Position, Proposal,
     QUERIES_MAX, Query, Request, RequestOrigin, Response, WatchRequest, WatchResponse,
@@ -16,8 +17,8 @@ use crate::codec::layout::{Input, Layout, Malformed, layout, read_list};
 use crate::error::{Error, Reason};
 use crate::types::{
     Changes, Compare, Consistency, DeleteOp, Event, GetOp, KeyRange, KeyValue, LeaseId,
-    LeaseStatus, Member, NodeId, Op, OpKind, OpResult, Operand, Page, PutOp, RangeOp, Relation,
-    Revision, Shows, SortBy, TxnOp, TxnOutcome, limits,
+    LeaseStatus, Member, Moment, NodeId, Op, OpKind, OpResult, Operand, Page, PutDeadline, PutOp,
+    RangeOp, Relation, Revision, Shows, SortBy, TxnOp, TxnOutcome, limits,
 };
 use bytes::Bytes;
 
@@ -40,7 +41,6 @@ numbers!(Revision, NodeId, LeaseId);
 
 layout!(struct CursorId(number));
 layout!(struct KeyRange { start, end });
-layout!(struct KeyValue { key, value, create_revision, mod_revision, version, lease });
 layout!(enum Event { 1 => Put { kv, prev }, 2 => Delete { key, revision, prev } });
 layout!(struct Changes { revision, events });
 layout!(enum Consistency { 1 => Linearizable, 2 => Serializable });
@@ -52,13 +52,82 @@ layout!(enum Operand {
     5 => Lease(lease), 6 => Count(keys),
 });
 layout!(struct Compare { range, relation, operand });
-layout!(struct PutOp { key, value, lease, ignore_value, ignore_lease, prev });
 layout!(struct GetOp { key, at });
 layout!(struct DeleteOp { range, prev });
 layout!(struct RangeOp {
     range, at, limit, keys_only, shows, sort, descending,
     mod_revision_min, mod_revision_max, create_revision_min, create_revision_max,
 });
+
+impl Layout for Moment {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.millis().write(out);
+    }
+
+    fn size_hint(&self) -> usize {
+        8
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        Self::from_millis(u64::read(input)?).ok_or(Malformed)
+    }
+}
+
+impl Layout for KeyValue {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.key.write(out);
+        self.value.write(out);
+        self.create_revision.write(out);
+        self.mod_revision.write(out);
+        self.version.write(out);
+        write_lifetime(self.lease, self.expires_at.map(Moment::of).map(PutDeadline::At), out);
+    }
+
+    fn size_hint(&self) -> usize {
+        let has_end = self.lease.is_some() || self.expires_at.is_some();
+        self.key.size_hint() + self.value.size_hint() + 3 * 8 + 1 + 8 * usize::from(has_end)
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let mut entry = Self {
+            key: Layout::read(input)?,
+            value: Layout::read(input)?,
+            create_revision: Layout::read(input)?,
+            mod_revision: Layout::read(input)?,
+            version: Layout::read(input)?,
+            lease: None,
+            expires_at: None,
+        };
+        match read_lifetime(input)? {
+            (lease, None) => entry.lease = lease,
+            (_, Some(PutDeadline::At(moment))) => entry.expires_at = Some(moment.system_time()),
+            (_, Some(PutDeadline::After(_) | PutDeadline::Keep)) => return Err(Malformed),
+        }
+        Ok(entry)
+    }
+}
+
+impl Layout for PutOp {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.key.write(out);
+        self.value.write(out);
+        write_lifetime(self.lease, self.deadline, out);
+        (self.ignore_value, (self.ignore_lease, self.prev)).write(out);
+    }
+
+    fn size_hint(&self) -> usize {
+        let has_number = self.lease.is_some()
+            || matches!(self.deadline, Some(PutDeadline::At(_) | PutDeadline::After(_)));
+        self.key.size_hint() + self.value.size_hint() + 1 + 8 * usize::from(has_number) + 3
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let (key, value) = Layout::read(input)?;
+        let (lease, deadline) = read_lifetime(input)?;
+        let (ignore_value, (ignore_lease, prev)) = Layout::read(input)?;
+        Ok(Self { key, value, lease, deadline, ignore_value, ignore_lease, prev })
+    }
+}
 
 impl Layout for TxnOp {
     fn write(&self, out: &mut Vec<u8>) {
@@ -98,7 +167,7 @@ layout!(enum Command {
     1 => Txn(txn), 2 => Grant { id, ttl }, 3 => Revoke(lease), 4 => Expire { deciding_term, leases },
     5 => Compact(revision), 6 => HistoryTick { deciding_term }, 7 => SpaceAlarm { is_raised }, 8 => Register,
     9 => ClientTick { deciding_term }, 10 => RaiseLevel { level }, 11 => Policy(change), 12 => Tokens(change),
-    13 => TokenTick { deciding_term }, 14 => LeaseTick(tick),
+    13 => TokenTick { deciding_term }, 14 => LeaseTick(tick), 15 => ExpireKeys { time, keys_max },
 });
 layout!(struct LeaseTick { deciding_term, time, grants, deadlines });
 layout!(struct Query { txn, consistency, revision_min });
@@ -206,6 +275,7 @@ impl Request {
             Self::Anchor { .. } => 25,
             Self::RevisionMarks => 26,
             Self::Saves(_) => 27,
+            Self::GroupTime => 28,
         }
     }
 
@@ -247,6 +317,7 @@ impl Request {
             | Self::GroupName
             | Self::Refound
             | Self::RevisionMarks
+            | Self::GroupTime
             | Self::Load => {}
             #[cfg(feature = "node")]
             Self::Locate(locate) => locate.write(out),
@@ -319,6 +390,7 @@ impl Request {
             25 => Self::Anchor { save: Layout::read(input)?, forwarded: bool::read(input)? },
             26 => Self::RevisionMarks,
             27 => Self::Saves(Layout::read(input)?),
+            28 => Self::GroupTime,
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -334,7 +406,7 @@ layout!(enum Response {
     19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name),
     #[cfg(feature = "node")] 22 => Located(located),
     23 => Autopilot(status), 24 => Refound, 25 => Auth(response), 26 => Load(load), 27 => Anchor(status),
-    28 => RevisionMarks(marks), 29 => Saves(answer),
+    28 => RevisionMarks(marks), 29 => Saves(answer), 30 => TimedReadIndex(index, time), 31 => GroupTime(time),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.
@@ -478,6 +550,8 @@ reasons! {
     77 => GroupReplaced,
     78 => NotSaved { revision, is_too_large, cause },
     79 => AnchorAway { cause },
+    80 => DeadlinesNotSupported,
+    81 => KeyExpires,
 }
 
 #[cfg(test)]

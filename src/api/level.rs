@@ -26,7 +26,7 @@
 //! | 4 | 0.1.3 | `PolicyChange::Protect`, nested transactions with 128 items in each list |
 //! | 5 | 0.1.4 | only messages |
 //! | 6 | 0.2.0 | only messages, the changes that an anchor keeps beside its saved state, and its encryption |
-//! | 7 | 0.3.0 | entries that say that their write need not be saved |
+//! | 7 | 0.3.0 | entries that say that their write need not be saved, the deadlines of keys, and `ExpireKeys` |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data directory whose level it does not support.
@@ -81,6 +81,9 @@ impl Level {
     pub(crate) const AUTH: Self = Self(3);
     /// The first level that counts the grants of leases, and applies `LeaseTick`.
     pub(crate) const LEASE_TICKS: Self = Self(3);
+
+    /// The first level at which keys can have deadlines.
+    pub(crate) const DEADLINES: Self = Self(7);
 
     /// The size of the largest value, in bytes, that the budget of a transaction assumes.
     pub(crate) const fn value_bytes_max(self) -> usize {

@@ -28,12 +28,14 @@ mod key;
 pub(crate) mod key_set;
 mod layout;
 pub(crate) mod level;
+mod lifetime;
 mod load;
 #[cfg(feature = "node")]
 pub(crate) mod locate;
 pub(crate) mod member_leases;
 #[cfg(any(test, feature = "node"))]
 mod older_callers;
+mod older_members;
 mod push;
 mod rules;
 mod saves;
@@ -44,10 +46,13 @@ pub(crate) use auth_rules::{canonical_certificate_name, check_keys};
 pub(crate) use command::{
     CLIENT_TICKS, Command, HISTORY_TICKS, LeaseTick, Proposal, RequestOrigin,
 };
-pub(crate) use command_rules::{check_command, check_range, check_txn};
-pub(crate) use encoded::{CommandKind, EncodedProposal, WriteFlags};
+pub(crate) use command_rules::{check_command, check_deadline, check_range, check_txn};
+pub(crate) use encoded::{CommandKind, DeadlineUse, EncodedProposal, WriteFlags};
 pub(crate) use key::check_key;
 pub(crate) use load::MemberLoad;
+#[cfg(feature = "node")]
+pub(crate) use older_callers::deadline_behind;
+pub(crate) use older_members::ReducedCall;
 pub(crate) use push::PushSink;
 pub(crate) use rules::{check, check_outgoing};
 pub(crate) use saves::{SavesAnswer, SavesQuestion};
@@ -55,8 +60,8 @@ pub(crate) use saves::{SavesAnswer, SavesQuestion};
 use crate::error::{Error, Reason};
 use crate::types::{
     AnchorStatus, AutopilotStatus, BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId,
-    LeaseStatus, Member, MemberProfile, NodeId, Op, OpKind, RecentEvent, Revision, RevisionMark,
-    Status, TxnOp, TxnOutcome,
+    LeaseStatus, Member, MemberProfile, Moment, NodeId, Op, OpKind, PutOp, RecentEvent, Revision,
+    RevisionMark, Status, TxnOp, TxnOutcome,
 };
 use auth::{AuthRequest, AuthResponse};
 use bytes::Bytes;
@@ -138,6 +143,8 @@ pub(crate) enum Request {
     RevisionMarks,
     /// A follower asks its leader which changes the anchor has.
     Saves(SavesQuestion),
+    /// Ask for the time by which keys expire.
+    GroupTime,
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -161,6 +168,9 @@ pub(crate) enum Response {
         revision: Revision,
     },
     ReadIndex(u64),
+    /// Like `ReadIndex`, with the group's time. A leader sends this once it knows that time, and has
+    /// deleted the keys whose deadlines passed before its term.
+    TimedReadIndex(u64, Moment),
     Status(Arc<Status>),
     Bootstrap(Bytes),
     /// The id of the new member, and the encoded record of how the group was founded.
@@ -189,6 +199,7 @@ pub(crate) enum Response {
     Anchor(Option<Arc<AnchorStatus>>),
     RevisionMarks(Vec<RevisionMark>),
     Saves(Arc<SavesAnswer>),
+    GroupTime(Moment),
 }
 
 /// A transaction without writes, and how fresh its result must be.
@@ -339,6 +350,7 @@ impl Request {
             Self::Anchor { .. } => "anchor",
             Self::RevisionMarks => "revision marks",
             Self::Saves(_) => "saves",
+            Self::GroupTime => "group time",
             Self::Auth(_) => "auth",
         }
     }
@@ -395,6 +407,17 @@ impl TxnOp {
     /// The operations of both branches, without those of nested transactions.
     pub(crate) fn operations(&self) -> impl Iterator<Item = &Op> {
         self.then.iter().chain(&self.otherwise)
+    }
+
+    /// Applies `edit` to the puts of all branches, nested ones too.
+    pub(crate) fn edit_puts(&mut self, edit: &mut dyn FnMut(&mut PutOp)) {
+        for op in self.then.iter_mut().chain(&mut self.otherwise) {
+            match &mut op.0 {
+                OpKind::Put(put) => edit(put),
+                OpKind::Txn(nested) => nested.edit_puts(edit),
+                OpKind::Get(_) | OpKind::Delete(_) | OpKind::Range(_) => {}
+            }
+        }
     }
 }
 

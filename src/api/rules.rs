@@ -61,6 +61,7 @@ pub(crate) fn check_outgoing(request: &Request) -> Result<(), Reason> {
         | Request::Load
         | Request::RevisionMarks
         | Request::Saves(_)
+        | Request::GroupTime
         | Request::Backup { .. }
         | Request::MoveLeader { .. }
         | Request::Bootstrap(_)

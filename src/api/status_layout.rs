@@ -14,7 +14,7 @@ layout!(enum Alarm {
     6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member }, 9 => TwoGroups, 10 => OptionsDiffer,
     11 => AuthWithoutTls, 12 => AnchorFails, 13 => NotSaved, 14 => AuthIsOff, 15 => LooseIdentity,
     16 => AnchorNearlyFull, 17 => NoCopy, 18 => ReplicaLost, 19 => StoresDiffer, 20 => StillSolo, 21 => WeakSecret,
-    22 => WritesDropped,
+    22 => WritesDropped, 23 => WrongClock { member },
 });
 layout!(enum Problem {
     1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },
@@ -215,6 +215,11 @@ mod tests {
         let answer = crate::api::SavesAnswer { settled: 4.into(), unsaved, failure: None };
         let golden = [&[29][..], &number(4), &[1, 0, 0, 0, 1], &number(5), &[0, 0, 0, 1, b'k', 0]];
         assert_eq!(Response::Saves(answer.into()).to_bytes(), golden.concat());
+        assert_encoding(&Request::GroupTime, 28, &[]);
+        let time = crate::types::Moment::from_millis(6).unwrap();
+        assert_eq!(Response::GroupTime(time).to_bytes(), [&[31][..], &number(6)].concat());
+        let golden = [&[30][..], &number(5), &number(6)];
+        assert_eq!(Response::TimedReadIndex(5, time).to_bytes(), golden.concat());
         let backup = Request::Backup { transfer: 4, offset: 5 };
         assert_encoding(&backup, 17, &[number(4), number(5)].concat());
 

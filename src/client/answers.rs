@@ -22,7 +22,8 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Watch(_) | Response::StaleWatch(_) => "answer: unexpected changes for watches",
         Response::KeepAlive(_) => "answer: unexpected or incomplete renewals of leases",
         Response::Leases { .. } => "answer: unexpected or incomplete list of leases",
-        Response::ReadIndex(_) => "answer: unexpected read index",
+        Response::ReadIndex(_) | Response::TimedReadIndex(..) => "answer: unexpected read index",
+        Response::GroupTime(_) => "answer: unexpected time",
         Response::Status(_) => "answer: unexpected status",
         Response::Bootstrap(_) => "answer: unexpected answer of a founder",
         Response::Join { .. } => "answer: unexpected answer to a joining node",
@@ -67,7 +68,7 @@ pub(super) fn is_closed_without_cause(error: &Error) -> bool {
 /// same error.
 pub(super) fn is_result_of_apply(error: &Error) -> bool {
     match error.kind() {
-        // Invalid input counts as a result of applying, except for these four reasons. They arise before the write is
+        // Invalid input counts as a result of applying, except for these five reasons. They arise before the write is
         // applied, and may depend on the member that was asked.
         ErrorKind::InvalidInput => !matches!(
             error.reason(),
@@ -75,6 +76,7 @@ pub(super) fn is_result_of_apply(error: &Error) -> bool {
                 | Reason::BadAddress { .. }
                 | Reason::RequestTooLarge { .. }
                 | Reason::TtlTooSmall { .. }
+                | Reason::DeadlinesNotSupported
         ),
         ErrorKind::NotFound
         | ErrorKind::Compacted

@@ -13,14 +13,14 @@ use super::answers::with_total_wait;
 use super::value::{Codec, Edit, wrong_type};
 use super::{Client, Commit, KeyTurn};
 use crate::error::{DefaultsTo, Error, Reason, Result, WorkError};
-use crate::types::{Compare, Consistency, KeyRange, KeyValue, LeaseId, Op, Revision};
+use crate::types::{Compare, Consistency, Expiry, KeyRange, KeyValue, LeaseId, Op, Revision};
 use bytes::Bytes;
 use futures::TryFutureExt;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::marker::PhantomData;
 use std::slice::from_ref;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 /// A typed table: the keys with a common prefix, whose values all have the type `T`. Returned by
@@ -61,9 +61,9 @@ use tokio::time::Instant;
 /// | write or delete | [`put`](Self::put), [`delete`](Self::delete) |
 /// | read, change and write atomically | [`update`](Self::update), [`try_update`](Self::try_update) |
 /// | write under a condition | [`put_if_absent`](Self::put_if_absent), [`update_if`](Self::update_if), [`delete_if`](Self::delete_if) |
-/// | let entries expire | [`put_with_ttl`](Self::put_with_ttl), [`put_leased`](Self::put_leased), [`set_ttl`](Self::set_ttl), [`time_to_live`](Self::time_to_live) |
+/// | let entries expire | [`put_with_ttl`](Self::put_with_ttl), [`put_with_expiry`](Self::put_with_expiry), [`put_leased`](Self::put_leased), [`set_ttl`](Self::set_ttl), [`set_expiry`](Self::set_expiry), [`time_to_live`](Self::time_to_live) |
 /// | set options | [`codec`](Self::codec), [`ttl`](Self::ttl), [`drop_unknown_fields`](Self::drop_unknown_fields) |
-/// | take part in a transaction | [`get_in`](Self::get_in), [`entries_in`](Self::entries_in), [`put_in`](Self::put_in), [`set_ttl_in`](Self::set_ttl_in), [`delete_in`](Self::delete_in) |
+/// | take part in a transaction | [`get_in`](Self::get_in), [`entries_in`](Self::entries_in), [`put_in`](Self::put_in), [`set_ttl_in`](Self::set_ttl_in), [`set_expiry_in`](Self::set_expiry_in), [`delete_in`](Self::delete_in) |
 /// | follow changes | [`watch`](Self::watch) |
 /// | cache all entries in memory | [`mirror`](Self::mirror), [`mirror_with`](Self::mirror_with) |
 pub struct Map<T> {
@@ -86,6 +86,9 @@ pub struct MapEntry<T> {
     /// The revision of the last write. It serves as an ETag: [`Map::update_if`] and
     /// [`Map::delete_if`] change the entry only while it has this revision.
     pub revision: Revision,
+    /// The [deadline](Expiry) of the key. serde leaves this field out.
+    #[serde(skip)]
+    pub expires_at: Option<SystemTime>,
 }
 
 impl<T> Clone for Map<T> {
@@ -158,14 +161,18 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     }
 
     /// Reads the time until a key expires. Returns `None` if the key does not exist, or never
-    /// expires.
+    /// expires. This takes two requests: [`entry`](Self::entry) gives the deadline with one.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
     pub async fn time_to_live(&self, key: &str) -> Result<Option<Duration>> {
-        let found = self.client.get(self.key(key)).await?;
-        let Some(lease) = found.and_then(|kv| kv.lease) else { return Ok(None) };
+        let Some(found) = self.client.get(self.key(key)).await? else { return Ok(None) };
+        if let Some(deadline) = found.expires_at {
+            let now = self.client.group_time().await?;
+            return Ok(Some(deadline.duration_since(now).unwrap_or_default()));
+        }
+        let Some(lease) = found.lease else { return Ok(None) };
         let status = self.client.lease_time_to_live(lease).without_keys().await?;
         // The lease may have ended since the read.
         Ok(Some(status.map_or(Duration::ZERO, |status| status.remaining)))
@@ -186,7 +193,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// If the future is dropped, the write may still happen.
     pub async fn put(&self, key: &str, value: &T) -> Result<Revision> {
         let put = self.client.put(self.key(key), self.codec.encode_readable(value)?);
-        self.ttl.into_iter().fold(put, super::Put::ttl).await
+        put.expiry(self.default_expiry()).await
     }
 
     /// Writes an entry like [`put`](Self::put) if the key does not exist, and otherwise returns
@@ -197,7 +204,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// If the future is dropped, the write may still happen.
     pub async fn put_if_absent(&self, key: &str, value: &T) -> Result<Option<Revision>> {
         let put = self.client.put_if_absent(self.key(key), self.codec.encode_readable(value)?);
-        self.ttl.into_iter().fold(put, super::PutIf::ttl).await
+        put.expiry(self.default_expiry()).await
     }
 
     /// Writes a value if the entry's last write was at `revision`, which is a compare-and-swap. Like
@@ -249,12 +256,10 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
 
     /// The request that writes `value` if the key is still as it was `found`.
     fn put_over(&self, key: &[u8], found: Option<&KeyValue>, value: Bytes) -> super::PutIf<'_> {
-        let Some(kv) = found else {
-            let put = self.client.put_if_absent(key, value);
-            return self.ttl.into_iter().fold(put, super::PutIf::ttl);
-        };
-        let put = self.client.update_if(key, kv.mod_revision, value);
-        if kv.lease.is_some() { put.ignore_lease() } else { put }
+        match found {
+            Some(kv) => self.client.update_if(key, kv.mod_revision, value).expiry(Expiry::Keep),
+            None => self.client.put_if_absent(key, value).expiry(self.default_expiry()),
+        }
     }
 
     /// Writes a value, and attaches its key to a lease. The key is deleted when the lease ends.
@@ -298,8 +303,25 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// # Ok(()) }
     /// ```
     pub async fn put_with_ttl(&self, key: &str, value: &T, time: Duration) -> Result<Revision> {
-        let (key, value) = (self.key(key), self.codec.encode_readable(value)?);
-        self.client.put(key, value).ttl(time).await
+        self.put_with_expiry(key, value, time).await
+    }
+
+    /// Like [`put_with_ttl`](Self::put_with_ttl), and also takes a moment, or keeps the key's deadline.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`put`](Self::put) and of [`Put::expiry`](super::Put::expiry).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    pub async fn put_with_expiry(
+        &self,
+        key: &str,
+        value: &T,
+        expiry: impl Into<Expiry>,
+    ) -> Result<Revision> {
+        self.client.put(self.key(key), self.codec.encode_readable(value)?).expiry(expiry).await
     }
 
     /// Changes a value atomically: reads it, passes it to `edit`, and writes the result if the key has not been written
@@ -521,8 +543,8 @@ impl<T> Map<T> {
         (&self.client, &self.prefix, self.codec)
     }
 
-    pub(super) fn default_ttl(&self) -> Option<Duration> {
-        self.ttl
+    pub(super) fn default_expiry(&self) -> Expiry {
+        self.ttl.map_or(Expiry::Never, Expiry::After)
     }
 
     pub(super) fn key(&self, key: &str) -> Vec<u8> {
@@ -544,7 +566,12 @@ impl<T: DeserializeOwned> Map<T> {
     pub(super) fn entry_of(&self, kv: &KeyValue) -> Result<MapEntry<T>> {
         let key = String::from_utf8(kv.key[self.prefix.len()..].to_vec())
             .map_err(|error| wrong_type(&kv.key, &error))?;
-        Ok(MapEntry { key, value: self.decode_entry(kv)?, revision: kv.mod_revision })
+        Ok(MapEntry {
+            key,
+            value: self.decode_entry(kv)?,
+            revision: kv.mod_revision,
+            expires_at: kv.expires_at,
+        })
     }
 
     /// `put` does not read the stored value, so the read before it has to warn.

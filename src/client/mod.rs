@@ -48,6 +48,7 @@ pub(crate) mod fake;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub(crate) mod group_events;
+mod group_time;
 mod local_callers;
 mod members;
 mod namespace;

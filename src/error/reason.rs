@@ -464,6 +464,12 @@ pub enum Reason {
         /// The cause, with the next step.
         cause: String,
     },
+    /// The group cannot store a deadline yet, because a member runs 0.2, holds the format level, or
+    /// has not answered since the upgrade. A [duration](crate::Expiry::After) works nevertheless.
+    DeadlinesNotSupported,
+    /// The stored setting expires, and the call was not told whether the new value expires too: see
+    /// [`Config::with_expiry`](crate::recipes::Config::with_expiry).
+    KeyExpires,
 }
 
 impl Reason {
@@ -510,6 +516,8 @@ impl Reason {
             | Self::LeaseProvided
             | Self::TtlTooSmall { .. }
             | Self::TtlTooLarge
+            | Self::DeadlinesNotSupported
+            | Self::KeyExpires
             | Self::BadAddress { .. }
             | Self::BadMembers { .. }
             | Self::BadOption { .. }

@@ -55,6 +55,14 @@ impl fmt::Display for Reason {
                 write!(f, "the time to live is too short: a change of leader needs {floor:?}")
             }
             Self::TtlTooLarge => f.write_str("the time to live is longer than 100 years"),
+            Self::DeadlinesNotSupported => f.write_str(
+                "the group stores deadlines only from format level 7 on: upgrade and start all \
+                 members, and let none hold the level. Until then, give the key a duration",
+            ),
+            Self::KeyExpires => f.write_str(
+                "the stored value expires: say with `with_expiry` whether the new one keeps that \
+                 deadline, gets another, or stays",
+            ),
             Self::BadAddress { detail }
             | Self::BadMembers { detail }
             | Self::BadOption { detail }
@@ -184,7 +192,7 @@ impl fmt::Display for Reason {
             ),
             Self::TooLargeToSave => f.write_str(
                 "the anchor has no room for this data: delete keys, or use volumes in place of \
-                 the anchor. `quorate status` names the largest prefixes",
+                 the anchor. `quorate status` names what takes the room",
             ),
             Self::NotSaved { cause, .. } => write!(
                 f,

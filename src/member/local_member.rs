@@ -9,12 +9,13 @@ use super::deployment::Deployment;
 use crate::api::auth::Caller;
 use crate::api::founding::is_needed;
 use crate::api::member_leases::MemberLeases;
-use crate::api::{Command, EncodedProposal};
+use crate::api::{Command, EncodedProposal, Proposal};
 use crate::error::{Error, Reason};
 use crate::mvcc::StateVersion;
 use crate::raft::cadence::Cadence;
 use crate::raft::calls;
 use crate::raft::config::Timing;
+use crate::raft::group_clock::GroupClock;
 use crate::raft::group_level::GroupLevel;
 use crate::raft::identity::{FOUNDERS_MAX, Identity, is_removed};
 use crate::raft::leadership::read_index::ReadIndexQueue;
@@ -55,6 +56,7 @@ pub(crate) struct LocalMember {
     pub(crate) timing: Timing,
     pub(crate) cadence: Cadence,
     pub(crate) level: GroupLevel,
+    pub(crate) clock: Arc<GroupClock>,
     pub(crate) security: Security,
     pub(crate) raft: Raft,
     pub(crate) disk: LogHealth,
@@ -74,6 +76,12 @@ impl LocalMember {
     /// The newest membership that this member knows, committed or not.
     pub(crate) fn membership(&self) -> Membership {
         self.raft.server_metrics().borrow_watched().membership_config.membership().clone()
+    }
+
+    /// The voters of [`Self::membership`]: one set, or two during a change.
+    pub(crate) fn voter_sets(&self) -> Vec<Vec<u64>> {
+        let members = self.membership();
+        members.get_joint_config().iter().map(|set| set.iter().copied().collect()).collect()
     }
 
     /// The log index of [`Self::membership`].
@@ -144,6 +152,13 @@ impl LocalMember {
 
     pub(crate) fn progress(&self) -> StateProgress {
         self.state.progress()
+    }
+
+    /// Whether this member has applied an entry of `term` or later, and so all entries of earlier terms.
+    pub(crate) fn has_applied_term(&self, term: u64) -> bool {
+        self.state
+            .version()
+            .is_ok_and(|version| version.applied().is_some_and(|at| at.term >= term))
     }
 
     /// Waits until this member has applied the log up to `index`.
@@ -223,11 +238,20 @@ impl LocalMember {
         })
     }
 
+    /// Proposes a command that only the leader may propose. Returns `true` if it has taken effect, and `false` if it has
+    /// not or may have.
+    pub(crate) fn apply(&self, command: Command) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let proposed = calls::client_write(&self.raft, Proposal::from(command).into());
+            let answer = timeout(self.timing.patience(), proposed).await;
+            matches!(&answer, Ok(Ok(written)) if matches!(written.data, Some(Ok(_))))
+        })
+    }
+
     /// For how long the other voter has been silent. `None` unless this member is one of two voters.
     pub(crate) fn silence_of_other_voter(&self) -> Option<Duration> {
         let members = self.membership();
-        let voters = members.get_joint_config().iter().map(|set| set.iter().copied().collect());
-        let is_in_each_majority = is_needed(self.identity.node, &Vec::from_iter(voters));
+        let is_in_each_majority = is_needed(self.identity.node, &self.voter_sets());
         if !is_in_each_majority || members.voter_ids().count() < 2 {
             return None;
         }

@@ -17,6 +17,7 @@
 //! | [`addresses`] | members that come back at other addresses |
 //! | [`backup`] | makes and restores backups |
 //! | [`credentials`] | passwords and tokens |
+//! | [`deadlines`] | the leader's task that keeps the group's time, and expires keys |
 //! | [`integrity`] | finds a state that differs from the group's, and replaces it |
 //! | [`leases`] | the leader's tasks that expire leases |
 //! | [`observation`] | the events, alarms and figures that an operator sees |
@@ -35,6 +36,7 @@ pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod context;
 pub(crate) mod credentials;
+mod deadlines;
 pub(crate) mod deployment;
 pub(crate) mod elections;
 #[cfg(any(test, feature = "fuzz"))]

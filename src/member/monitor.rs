@@ -233,9 +233,11 @@ impl Monitor {
             let raised = now.iter().filter(|other| other.name() == alarm.name()).count();
             metrics.labelled(Labelled::Alarms { name: alarm.name(), raised });
         }
-        // Log only these two alarms here. The others are logged by the code that detects their conditions.
-        if now.contains(&Alarm::StillSolo) && !before.contains(&Alarm::StillSolo) {
-            tracing::warn!(node = context.identity.node, "{}", Alarm::StillSolo);
+        // Log only these three alarms here. The others are logged by the code that detects their conditions.
+        for alarm in now.iter().filter(|alarm| !before.contains(alarm)) {
+            if matches!(alarm, Alarm::StillSolo | Alarm::WrongClock { .. }) {
+                tracing::warn!(node = context.identity.node, "{alarm}");
+            }
         }
         if !now.iter().any(|alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. })) {
             self.nearly_full.ends();
@@ -277,6 +279,9 @@ impl Monitor {
                 alarms.insert(alarm);
             }
         }
+        let has_deadlines = context.state.next_deadline().is_some();
+        let wrong_clocks = context.clock.wrong_clocks(&context.voter_sets(), has_deadlines);
+        alarms.extend(wrong_clocks.into_iter().map(|id| Alarm::WrongClock { member: id.into() }));
         let is_member = |id: &u64| self.members.contains_key(id);
         let verdict = context.comparison.verdict.borrow().clone();
         match verdict {

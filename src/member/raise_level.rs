@@ -29,8 +29,8 @@ pub(crate) fn raise_level(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
             if leads && local.level.current() < local.level.highest() {
                 try_to_raise(&local).await;
             }
-            // Writes wait for the lowest served level, so a failed attempt is repeated soon.
-            let is_urgent = leads && !local.level.is_served();
+            // Writes wait for the lowest served level, or for that of deadlines, so a failed attempt is repeated soon.
+            let is_urgent = leads && (!local.level.is_served() || may_rise_soon(&local));
             let pause = if is_urgent { local.timing.heartbeat / 4 } else { CHECK_EVERY };
             select(pin!(leadership.changed()), pin!(local.cadence.next(pause))).await;
         }
@@ -50,6 +50,15 @@ async fn try_to_raise(local: &LocalMember) {
     failpoint(Failpoint::LevelRaised);
     tracing::debug!(node = local.identity.node, %level, "the group raises its format level");
     local.propose(Command::RaiseLevel { level }).await;
+}
+
+/// Whether this leader is about to raise the level to its highest, as that of a new group is: no
+/// member is known to object, and all have answered or have hardly had the time to.
+pub(crate) fn may_rise_soon(local: &LocalMember) -> bool {
+    local.level.current() < local.level.highest()
+        && !local.level.is_kept_down()
+        && (local.leader.changed_at().elapsed() < local.timing.election_max()
+            || next_level(local) == Some(local.level.highest()))
 }
 
 fn next_level(local: &LocalMember) -> Option<Level> {

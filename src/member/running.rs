@@ -17,6 +17,7 @@ use super::backup::dropped_writes::DroppedWrites;
 use super::bootstrap::BootstrapState;
 use super::context::MemberContext;
 use super::credentials::{AuthContext, AuthOptions};
+use super::deadlines::manage_deadlines;
 use super::deployment::Deployment;
 use super::elections::early_elections;
 use super::integrity::compare::{Comparison, compare, mark_damaged};
@@ -48,6 +49,7 @@ use crate::logging::{Library, quietly};
 use crate::raft::cadence::Cadence;
 use crate::raft::calls;
 use crate::raft::config::{History, Quota, Retention, Timing, config};
+use crate::raft::group_clock::GroupClock;
 use crate::raft::group_level::{GroupLevel, LevelOption};
 use crate::raft::identity::Identity;
 use crate::raft::leadership::read_index::{ReadIndexContext, ReadIndexQueue, answer_read_index};
@@ -222,6 +224,7 @@ impl RaftMember {
                 timing,
                 cadence: Cadence::new(),
                 level,
+                clock: Arc::new(GroupClock::new(identity.node)),
                 security,
                 raft,
                 disk: log.health(),
@@ -278,6 +281,7 @@ impl RaftMember {
                 timing,
                 leader: Arc::clone(&leader),
                 raft: raft.clone(),
+                clock: Arc::clone(&context.clock),
                 stopped,
             };
             let local = || Arc::clone(&context.local);
@@ -292,6 +296,7 @@ impl RaftMember {
             tasks.spawn(early_elections::elect_early(local(), exits));
             tasks.spawn(expiry::manage_leases(local()));
             tasks.spawn(expiry::expire(local()));
+            tasks.spawn(manage_deadlines(local()));
             tasks.spawn(flushes::flush_in_time(space()));
             let starting = state();
             tasks.spawn(async move { starting.started(last).await });

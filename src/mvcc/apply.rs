@@ -4,6 +4,7 @@
 //! entry ──▶ plan ─▶ check ─▶ changes ──▶ the active memtable ──▶ a StateVersion for readers
 //!           │ Txn (a plain put needs no plan and no check)       │ head: log position, revision, hash, …
 //!           │ Grant Revoke Expire LeaseTick (lease.rs)           │ membership
+//!           │ ExpireKeys               (deadlines.rs)
 //!           │ Compact HistoryTick      (compact.rs)
 //!           └ a request that was already applied gets its kept answer (dedup.rs)
 //! ```
@@ -36,18 +37,23 @@ use super::plan::{LeaseKeyCounts, Plan, PlanStep, check_budget};
 use super::policy::PolicyState;
 use super::read::{OpError, Reader, ScanLimit, split_rejection};
 use super::records::{
-    FIRST_SEQUENCE, Image, LeaseRow, LogPosition, MembershipRow, StoredValue, next_sequence,
+    FIRST_SEQUENCE, Image, LeaseRow, Lifetime, LogPosition, MembershipRow, StoredValue,
+    next_sequence,
 };
 use super::rights::{NO_OWNER, client_owner};
 use super::store::{Flush, StateVersion, Store};
 use super::tables::Tables;
 use crate::api::auth::{Caller, PolicyChange};
 use crate::api::level::Level;
-use crate::api::{Applied, Command, CommandKind, EncodedProposal, Position, check_txn};
+use crate::api::{
+    Applied, Command, CommandKind, DeadlineUse, EncodedProposal, Position, check_txn,
+};
 use crate::error::{Fault, PolicyRefusal, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::{ReadAhead, ReadTxn};
-use crate::types::{DeleteOp, KeyRange, LeaseId, OpResult, PutOp, Revision, TxnOp, TxnOutcome};
+use crate::types::{
+    DeleteOp, KeyRange, LeaseId, Moment, OpResult, PutOp, Revision, TxnOp, TxnOutcome,
+};
 use crate::util::erased::Gather;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -68,8 +74,8 @@ impl CommittedEntry {
         matches!(&self.body, EntryBody::Command(proposal) if proposal.summary.is_wide)
     }
 
-    /// Whether nobody waits until an anchor has the entry's changes. The only command of the leader
-    /// that changes keys is the expiry.
+    /// Whether nobody waits until an anchor has the entry's changes. The only commands of the leader
+    /// that change keys are expiries.
     fn is_unsaved(&self) -> bool {
         let EntryBody::Command(proposal) = &self.body else { return false };
         proposal.flags.is_unsaved || proposal.summary.kind == CommandKind::OfLeader
@@ -102,6 +108,8 @@ pub(crate) struct Core {
     recent: RecentFlushes,
     clients: Clients,
     lease_keys: LeaseKeyCounts,
+    /// No key has an earlier deadline, see [`deadlines`](super::deadlines). `None` if no key has one.
+    next_deadline: Option<Moment>,
     /// The value of `head` (the state's counters and settings) at the last call of [`Core::freeze`].
     frozen_at: Head,
     auth: AuthState,
@@ -126,6 +134,7 @@ impl Core {
         if mutant(Mutant::StalePolicyAfterSnapshot) {
             auth.policy = Arc::new(PolicyState::new(auth.policy.row().clone().disabled()));
         }
+        let next_deadline = store.tables.first_deadline(&txn)?;
         drop(txn);
         Ok(Self {
             store,
@@ -136,6 +145,7 @@ impl Core {
             recent: RecentFlushes::default(),
             clients,
             lease_keys: LeaseKeyCounts::default(),
+            next_deadline,
             frozen_at: head,
             frozen_auth: auth.clone(),
             auth,
@@ -162,6 +172,7 @@ impl Core {
             deferred: &deferred,
             clients: &mut self.clients,
             lease_keys: &mut self.lease_keys,
+            next_deadline: &mut self.next_deadline,
             head: &mut self.head,
             membership: &mut self.membership,
             auth: &mut self.auth,
@@ -214,7 +225,7 @@ impl Core {
     pub(crate) fn state_version(&self) -> StateVersion {
         let (head, membership) = (self.head, self.membership.clone());
         let (frozen, recent) = (self.frozen.clone(), self.recent.clone());
-        let meta = (head, membership, self.auth.clone());
+        let meta = (head, membership, self.auth.clone(), self.next_deadline);
         StateVersion::new(self.store.clone(), meta, &self.active, frozen, recent)
     }
 
@@ -293,6 +304,7 @@ pub(super) struct Writer<'core> {
     deferred: &'core DeferredRows,
     clients: &'core mut Clients,
     pub(super) lease_keys: &'core mut LeaseKeyCounts,
+    pub(super) next_deadline: &'core mut Option<Moment>,
     pub(super) head: &'core mut Head,
     membership: &'core mut Option<MembershipRow>,
     auth: &'core mut AuthState,
@@ -397,6 +409,13 @@ impl<'core> Writer<'core> {
         if self.head.is_short_of_room && proposal.summary.needs_space {
             return Err(Reason::NoSpace.into());
         }
+        // The leader appends no such write. Do not rely on that: see `transaction`.
+        let deadlines = proposal.summary.deadlines;
+        if deadlines == DeadlineUse::Durations
+            || (deadlines != DeadlineUse::None && self.head.level < Level::DEADLINES)
+        {
+            return Err(Reason::DeadlinesNotSupported.into());
+        }
         // A plain put (one key, without a condition, lease or option) cannot be rejected, so skip the checks.
         if let Some(put) = proposal.plain_put() {
             self.put(&put)?;
@@ -408,6 +427,7 @@ impl<'core> Writer<'core> {
             Command::Grant { id, ttl } => self.grant(*id, *ttl, owner),
             Command::Revoke(id) => self.revoke(*id),
             Command::Expire { deciding_term, leases } => self.expire(*deciding_term, term, leases),
+            Command::ExpireKeys { time, keys_max } => self.expire_keys(*time, *keys_max),
             Command::LeaseTick(tick) => self.lease_tick(tick, term),
             Command::Compact(revision) => self.compact(*revision),
             Command::HistoryTick { deciding_term } => self.history_tick(*deciding_term, term),
@@ -498,11 +518,16 @@ impl<'core> Writer<'core> {
         let shown = prev.as_ref().filter(|_| put.prev);
         let shown =
             shown.map(|image| self.reader().key_value(put.key.clone(), image)).transpose()?;
-        let (value, lease) = self.value_and_lease(put, prev.as_ref())?;
-        if put.ignore_value {
+        let value = if put.ignore_value {
+            let kept =
+                prev.as_ref().expect("the plan was checked: a key whose value is kept exists");
+            let value = self.reader().value(&put.key, kept)?;
             // The value comes from the state and not from the log entry, so [`Core::charge`] has not counted it.
             self.active.add_bytes(value.len());
-        }
+            value
+        } else {
+            put.value.clone()
+        };
         let tombstone = if prev.is_none() { self.reader().tombstone(&put.key)? } else { None };
         let before = prev
             .as_ref()
@@ -513,7 +538,7 @@ impl<'core> Writer<'core> {
             create_revision: prev.as_ref().map_or(modified.revision, |prev| prev.create_revision),
             modified,
             version: prev.as_ref().map_or(0, |prev| prev.version) + 1,
-            lease,
+            lifetime: Lifetime::after(put, Lifetime::of(prev.as_ref())),
             sequence: before.map_or(FIRST_SEQUENCE, next_sequence),
             value: StoredValue::of(&value),
         };
@@ -524,23 +549,6 @@ impl<'core> Writer<'core> {
             MemtableChange { at: modified, new: Some(new), prev, deleted_at, sequence, large },
         );
         Ok(OpResult::Put { prev: shown })
-    }
-
-    /// The value and the lease of the key after a put. `ignore_value` and `ignore_lease` keep the current ones.
-    fn value_and_lease(
-        &self,
-        put: &PutOp,
-        prev: Option<&Image>,
-    ) -> Result<(Bytes, Option<LeaseId>), Fault> {
-        let kept =
-            || prev.expect("the plan was checked: a key whose value or lease is kept exists");
-        let value = if put.ignore_value {
-            self.reader().value(&put.key, kept())?
-        } else {
-            put.value.clone()
-        };
-        let lease = if put.ignore_lease { kept().lease } else { put.lease };
-        Ok((value, lease))
     }
 
     fn delete(&mut self, delete: &DeleteOp) -> Result<OpResult, Fault> {
@@ -583,7 +591,7 @@ impl<'core> Writer<'core> {
         self.change(key, change);
     }
 
-    /// Adds one change to the memtable, and updates the state hash, the key count and the key's lease attachment.
+    /// Adds one change to the memtable, and updates the state hash, the key count and the key's row in `lease_keys`.
     fn change(&mut self, key: Bytes, change: MemtableChange) {
         let head = &mut *self.head;
         if let Some(prev) = &change.prev {
@@ -594,10 +602,13 @@ impl<'core> Writer<'core> {
             head.rows_hash = head.rows_hash.wrapping_add(new.hash(&key));
             head.keys += 1;
         }
-        let lease = |image: &Option<Image>| image.as_ref().and_then(|image| image.lease);
-        let (from, to) = (lease(&change.prev), lease(&change.new));
-        if from != to {
-            self.lease_keys.moves(from, to);
+        let [from, to] = [change.prev.as_ref(), change.new.as_ref()].map(Lifetime::of);
+        if from.lease() != to.lease() {
+            self.lease_keys.moves(from.lease(), to.lease());
+        }
+        if let Lifetime::Until(deadline) = to {
+            *self.next_deadline =
+                Some(self.next_deadline.map_or(deadline, |next| next.min(deadline)));
         }
         self.active.move_key(&key, from, to);
         self.active.put_change(key, change);

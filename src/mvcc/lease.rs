@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Invariants
-//! - The table `lease_keys` has exactly one row for each current key that has a lease.
+//! - The table `lease_keys` has exactly one row under a lease for each current key of that lease.
 //! - A lease ends together with its keys, in one revision and in key order. A lease without keys creates no revision.
 //! - A lease has at most [`limits::LEASE_KEYS_MAX`] keys. Once an `Expire` command has deleted as many keys as one
 //!   transaction may delete, the command skips its remaining leases.
@@ -149,7 +149,7 @@ impl Writer<'_> {
         let attached = self.reader().lease_keys(id)?;
         let count = attached.len() as u64;
         for key in attached {
-            let image = self.reader().image(&key)?.filter(|image| image.lease == Some(id));
+            let image = self.reader().image(&key)?.filter(|image| image.lease() == Some(id));
             let image = image.ok_or_else(|| Table::Attachments.corrupt(&key))?;
             self.remove(key, image);
         }

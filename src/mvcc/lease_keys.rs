@@ -40,13 +40,21 @@ impl Reader<'_> {
         let end = id.get().checked_add(1).map(|next| tables::lease_key(LeaseId::from(next)));
         let start = Bound::Included(&start[..]);
         let end = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
+        self.each_attachment((start, end), &mut |row_key| {
+            let key = row_key.strip_prefix(&tables::lease_key(id));
+            let key = key.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
+            Ok(visit(key))
+        })
+    }
+
+    /// Calls `add` for the keys of the table `lease_keys` within the bounds, until it returns `false`.
+    pub(super) fn each_attachment(
+        &self,
+        (start, end): (Bound<&[u8]>, Bound<&[u8]>),
+        add: &mut dyn FnMut(&[u8]) -> Result<bool, Fault>,
+    ) -> Result<(), Fault> {
         let mut rows =
             RowCursor::new(self.tables.range(self.txn, Table::Attachments, start, end)?)?;
-        let mut add = |row_key: &[u8]| {
-            let pair = tables::parse_attachment_key(row_key).filter(|(lease, _)| *lease == id);
-            let (_, key) = pair.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
-            Ok::<_, Fault>(visit(key))
-        };
         for (row_key, is_attached) in self.memtables.attachments((start, end)) {
             while let Some((below, _)) = rows.take_below(row_key)? {
                 if !add(below)? {

@@ -46,7 +46,7 @@
 //!
 //! | files | |
 //! |---|---|
-//! | `apply`, `batch`, `plan`, `lease`, `compact`, `sweep`, `dedup` | the rules for commands |
+//! | `apply`, `batch`, `plan`, `lease`, `deadlines`, `compact`, `sweep`, `dedup` | the rules for commands |
 //! | `auth`, `policy`, `policy_changes`, `rights`, `tokens` | users, roles and tokens, and the right that each operation needs |
 //! | `memtable`, `versioned_map`, `store`, `deferred` | the state in memory and on disk, and flushes from one to the other |
 //! | `records`, `tables`, `hash` | the format of the tables |
@@ -61,6 +61,7 @@ mod backup;
 mod batch;
 mod compact;
 mod dead_values;
+mod deadlines;
 mod dedup;
 mod deferred;
 mod events;

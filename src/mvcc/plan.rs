@@ -166,7 +166,7 @@ fn key_holds(
         Operand::CreateRevision(wanted) => (number(|image| image.create_revision.get()), wanted),
         Operand::ModRevision(wanted) => (number(|image| image.modified.revision.get()), wanted),
         Operand::Version(wanted) => (number(|image| image.version), wanted),
-        Operand::Lease(wanted) => (number(|image| image.lease.map_or(0, LeaseId::get)), wanted),
+        Operand::Lease(wanted) => (number(|image| image.lease().map_or(0, LeaseId::get)), wanted),
         Operand::Count(wanted) => (number(|_| 1), wanted),
     };
     Ok(relates(compare.relation, &stored, wanted))
@@ -380,7 +380,7 @@ fn attaches(
     for step in &plan.steps {
         match step {
             PlanStep::Put(PutOp { key, lease: Some(lease), .. }) => {
-                let before = state.image(key)?.and_then(|before| before.lease);
+                let before = state.image(key)?.and_then(|before| before.lease());
                 if before != Some(*lease) {
                     *more.entry(*lease).or_default() += 1;
                 }

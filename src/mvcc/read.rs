@@ -42,7 +42,7 @@ use crate::api::Position;
 use crate::error::{Fault, Reason};
 use crate::lmdb::ReadAhead;
 use crate::tuning::tuning;
-use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
+use crate::types::{KeyRange, KeyValue, LeaseId, Moment, Revision};
 use bytes::Bytes;
 use heed::RoTxn;
 use std::cell::Cell;
@@ -374,7 +374,8 @@ pub(super) fn key_value(key: Bytes, image: &Image, value: Bytes) -> KeyValue {
         create_revision: image.create_revision,
         mod_revision: image.modified.revision,
         version: image.version,
-        lease: image.lease,
+        lease: image.lease(),
+        expires_at: image.deadline().map(Moment::system_time),
     }
 }
 

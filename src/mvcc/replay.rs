@@ -12,7 +12,7 @@
 use super::deferred::DeferredRows;
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange};
-use super::records::{KeyChange, LargeValue, StoredValue, Table, TableRow};
+use super::records::{KeyChange, LargeValue, Lifetime, StoredValue, Table, TableRow};
 use super::store::{Store, write_memtable};
 use super::tables::{self, check_row};
 use crate::api::Position;
@@ -103,7 +103,7 @@ impl Store {
                 prefetch_value(row);
                 large = Some(LargeValue::decode(row_key, row)?.value);
             }
-            let [from, to] = [&prev, &new].map(|image| image.as_ref()?.lease);
+            let [from, to] = [prev.as_ref(), new.as_ref()].map(Lifetime::of);
             into.move_key(&key, from, to);
             into.add_bytes(new.as_ref().map_or(0, |new| new.value.len()));
             into.put_change(

@@ -159,6 +159,7 @@ impl<'a> Rights<'a> {
             | Command::TokenTick { .. }
             | Command::LeaseTick(_)
             | Command::Expire { .. }
+            | Command::ExpireKeys { .. }
             | Command::HistoryTick { .. }
             | Command::ClientTick { .. }
             | Command::SpaceAlarm { .. }

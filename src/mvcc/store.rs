@@ -33,6 +33,7 @@ use crate::api::Position;
 use crate::error::{Fault, Reason};
 use crate::fault::{Failpoint, failpoint};
 use crate::lmdb::{self, OwnedReadTxn};
+use crate::types::Moment;
 use crate::util::poison::IgnorePoison;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -310,6 +311,8 @@ pub(crate) struct StateVersion {
     pub(super) head: Head,
     pub(super) membership: Option<MembershipRow>,
     pub(super) auth: AuthState,
+    /// No key has an earlier deadline. `None` if no key has one.
+    pub(super) next_deadline: Option<Moment>,
     active: Option<(Arc<Memtable>, MemtableLengths)>,
     frozen: Option<Arc<Memtable>>,
     pub(super) recent: RecentFlushes,
@@ -322,20 +325,26 @@ impl StateVersion {
         head: Head,
         membership: Option<MembershipRow>,
         auth: AuthState,
+        next_deadline: Option<Moment>,
     ) -> Self {
         let recent = RecentFlushes::default();
-        Self { store, head, membership, auth, active: None, frozen: None, recent }
+        Self { store, head, membership, auth, next_deadline, active: None, frozen: None, recent }
     }
 
     pub(super) fn new(
         store: Store,
-        (head, membership, auth): (Head, Option<MembershipRow>, AuthState),
+        (head, membership, auth, next_deadline): (
+            Head,
+            Option<MembershipRow>,
+            AuthState,
+            Option<Moment>,
+        ),
         active: &Arc<Memtable>,
         frozen: Option<Arc<Memtable>>,
         recent: RecentFlushes,
     ) -> Self {
         let active = (!active.is_empty()).then(|| (Arc::clone(active), active.lengths()));
-        Self { store, head, membership, auth, active, frozen, recent }
+        Self { store, head, membership, auth, next_deadline, active, frozen, recent }
     }
 
     pub(super) fn memtables(&self) -> Memtables<'_> {

@@ -8,6 +8,7 @@
 //! kidx        esc(key) ++ position -> nothing       history by key: every 64th change of each key
 //! lease       lease id             -> LeaseRow
 //! lease_keys  lease id ++ user key -> nothing       the keys of each lease
+//!             0 ++ deadline ++ key -> nothing       the keys that have a deadline
 //! dedup       client id            -> ClientRow     kept answers to recent requests
 //! meta        head, membership, format              counters, settings, members
 //!             policy, tokens                        users and roles; hashes of tokens
@@ -34,15 +35,15 @@ use super::dedup::ClientRow;
 use super::head::Head;
 use super::policy::PolicyRow;
 use super::records::{
-    COUNT_MAX, DeferredSince, Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow,
-    MetaRow, Table, TableRow, Tombstone, content,
+    COUNT_MAX, DeferredSince, Format, Image, KeyChange, LargeValue, LeaseRow, Lifetime,
+    MembershipRow, MetaRow, Table, TableRow, Tombstone, content,
 };
 use super::tokens::TokenRow;
 use crate::api::Position;
 use crate::api::level::Level;
 use crate::error::Fault;
 use crate::lmdb;
-use crate::types::{LeaseId, Revision, limits};
+use crate::types::{LeaseId, Moment, Revision, limits};
 use bytes::Bytes;
 use heed::types::Bytes as Raw;
 use heed::{CommitOrAbort, PutFlags, RoTxn, RwTxn};
@@ -221,6 +222,18 @@ impl Tables {
     ) -> Result<Option<R>, Fault> {
         let row = self.raw(txn, R::TABLE, key)?;
         row.map(|row| R::decode(key, row)).transpose()
+    }
+
+    /// The earliest deadline of a key.
+    pub(super) fn first_deadline(&self, txn: &RoTxn<'_>) -> Result<Option<Moment>, Fault> {
+        let Some((row_key, _)) = self.seek(txn, Table::Attachments, &OF_DEADLINES)? else {
+            return Ok(None);
+        };
+        match parse_attachment_key(row_key) {
+            Some((Lifetime::Until(deadline), _)) => Ok(Some(deadline)),
+            Some(_) => Ok(None),
+            None => Err(Table::Attachments.corrupt(row_key)),
+        }
     }
 
     /// All registered clients with their ids.
@@ -426,18 +439,38 @@ pub(super) fn parse_history_key(bytes: &[u8]) -> Option<(Vec<u8>, Position)> {
     Some((unescape(escaped)?, parse_position_key(position)?))
 }
 
-/// The key in `lease_keys` for a user key and its lease.
-pub(super) fn attachment_key(lease: LeaseId, key: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(8 + key.len());
-    bytes.extend_from_slice(&lease.get().to_be_bytes());
-    bytes.extend_from_slice(key);
-    bytes
+/// The key in `lease_keys` for a user key. `None` if the key is permanent, and so has no row there.
+pub(super) fn attachment_key(lifetime: Lifetime, key: &[u8]) -> Option<Vec<u8>> {
+    match lifetime {
+        Lifetime::Permanent => None,
+        Lifetime::Lease(lease) => Some([&lease_key(lease), key].concat()),
+        Lifetime::Until(deadline) => Some(deadline_key(deadline, key)),
+    }
+}
+
+/// The keys of `lease_keys` that index deadlines begin with this id, which no lease has.
+const OF_DEADLINES: [u8; 8] = 0_u64.to_be_bytes();
+/// The lowest key of `lease_keys` after them.
+pub(super) const AFTER_DEADLINES: [u8; 8] = 1_u64.to_be_bytes();
+
+pub(super) fn deadline_key(deadline: Moment, key: &[u8]) -> Vec<u8> {
+    [&OF_DEADLINES, &deadline.millis().to_be_bytes(), key].concat()
+}
+
+/// Decodes a key of `lease_keys`. `None` if it is not that of a deadline.
+pub(super) fn parse_deadline_key(bytes: &[u8]) -> Option<(Moment, &[u8])> {
+    let (deadline, key) = bytes.strip_prefix(&OF_DEADLINES)?.split_first_chunk::<8>()?;
+    Some((Moment::from_millis(u64::from_be_bytes(*deadline))?, key))
 }
 
 /// Decodes a key of `lease_keys`.
-pub(super) fn parse_attachment_key(bytes: &[u8]) -> Option<(LeaseId, &[u8])> {
-    let (lease, key) = bytes.split_first_chunk::<8>()?;
-    Some((LeaseId::from(u64::from_be_bytes(*lease)), key))
+pub(super) fn parse_attachment_key(bytes: &[u8]) -> Option<(Lifetime, &[u8])> {
+    match bytes.split_first_chunk::<8>()? {
+        (&OF_DEADLINES, _) => {
+            parse_deadline_key(bytes).map(|(deadline, key)| (Lifetime::Until(deadline), key))
+        }
+        (lease, key) => Some((Lifetime::Lease(u64::from_be_bytes(*lease).into()), key)),
+    }
 }
 
 /// The row key of a client in the table `dedup`.
@@ -532,7 +565,10 @@ mod tests {
             history_key(b"a\0b", at),
             [b'a', 0, 0xff, b'b', 0, 1, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 3]
         );
-        assert_eq!(attachment_key(LeaseId::from(7), b"k"), [0, 0, 0, 0, 0, 0, 0, 7, b'k']);
+        let leased = attachment_key(Lifetime::Lease(7.into()), b"k");
+        assert_eq!(leased.unwrap(), [0, 0, 0, 0, 0, 0, 0, 7, b'k']);
+        let expiring = attachment_key(Lifetime::Until(Moment::from_millis(258).unwrap()), b"k");
+        assert_eq!(expiring.unwrap(), [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, b'k']);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Checks that the rows of a snapshot or a backup match each other, while they pass by:
 //! - the hashes of the rows add up to the hash in the *head*, the row with the counters of the state;
 //! - each *large value* (a value with a row of its own) belongs to one current key or one change in the history;
-//! - the leases that the keys name agree with the table `lease_keys`, which lists the keys of each lease;
+//! - the leases and deadlines of the keys agree with the table `lease_keys`, which lists the keys by them;
 //! - the index `kidx` has exactly the changes whose `sequence` is 0.
 //!
 //! Each reference between two tables adds a hash to a sum on one side, and subtracts it on the other. So the check needs
@@ -87,9 +87,8 @@ impl StreamTotals {
                 self.keys += 1;
                 self.newest = self.newest.max(image.create_revision).max(image.modified.revision);
                 self.large = self.large.wrapping_add(of_large(key, &image));
-                if let Some(lease) = image.lease {
-                    let attached = hash::digest(&tables::attachment_key(lease, key));
-                    self.attached = self.attached.wrapping_add(attached);
+                if let Some(row_key) = tables::attachment_key(image.lifetime, key) {
+                    self.attached = self.attached.wrapping_add(hash::digest(&row_key));
                 }
             }
             Table::Values => {

@@ -260,19 +260,19 @@ fn ensure(is_right: bool, fault: impl FnOnce() -> Fault) -> Result<(), Fault> {
     if is_right { Ok(()) } else { Err(fault()) }
 }
 
-/// Checks that `latest` and `lease_keys` contain the same pairs of leases and keys.
+/// Checks that `latest` and `lease_keys` agree on the lease or the deadline of each key.
 fn check_attachments(state: &Reader<'_>) -> Result<(), Fault> {
     state.each(Table::Latest, |key, row| {
-        let Some(lease) = Image::decode(key, row)?.lease else { return Ok(()) };
-        let row_key = tables::attachment_key(lease, key);
+        let lifetime = Image::decode(key, row)?.lifetime;
+        let Some(row_key) = tables::attachment_key(lifetime, key) else { return Ok(()) };
         let attached = state.tables.raw(state.txn, Table::Attachments, &row_key)?;
         ensure(attached.is_some(), || Table::Attachments.missing(&row_key))
     })?;
     state.each(Table::Attachments, |row_key, _| {
         let pair = tables::parse_attachment_key(row_key);
-        let (lease, key) = pair.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
+        let (lifetime, key) = pair.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
         match state.image(key)? {
-            Some(image) if image.lease == Some(lease) => Ok(()),
+            Some(image) if image.lifetime == lifetime => Ok(()),
             _ => Err(Table::Attachments.corrupt(row_key)),
         }
     })
@@ -282,7 +282,8 @@ fn check_attachments(state: &Reader<'_>) -> Result<(), Fault> {
 pub(super) fn check_leases_exist(state: &Reader<'_>) -> Result<(), Fault> {
     state.each(Table::Attachments, |row_key, _| {
         let pair = tables::parse_attachment_key(row_key);
-        let (lease, _) = pair.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
+        let (lifetime, _) = pair.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
+        let Some(lease) = lifetime.lease() else { return Ok(()) };
         ensure(state.lease(lease)?.is_some(), || Table::Leases.missing(&tables::lease_key(lease)))
     })
 }

@@ -14,6 +14,7 @@
 //! number of simultaneous views is limited, so callers must also limit the number of requests that hold a view.
 
 use super::auth::AuthState;
+use super::deadlines::PassedDeadlines;
 use super::deferred::DeferredRows;
 use super::events::Events;
 use super::head::{Head, LeaseTime};
@@ -31,7 +32,9 @@ use crate::api::{Cursor, check_txn};
 use crate::error::{Fault, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::lmdb::OwnedReadTxn;
-use crate::types::{GetOp, KeyValue, LeaseId, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
+use crate::types::{
+    GetOp, KeyValue, LeaseId, Moment, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome,
+};
 use crate::util::poison::IgnorePoison;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -154,6 +157,14 @@ impl View {
         Ok(state.run(&plan)?)
     }
 
+    /// Whether the result of `txn` can depend on a key whose deadline is at or before `time`.
+    pub(crate) fn sees_overdue(&self, txn: &TxnOp, time: Moment) -> Result<bool, Fault> {
+        match PassedDeadlines::between(self.version.next_deadline, time) {
+            Some(passed) => self.reader().sees_overdue(txn, passed),
+            None => Ok(false),
+        }
+    }
+
     /// Reads the next events of a watch, from the cursor up to and including revision `upto`. See [`Events`].
     pub(crate) fn events(
         &self,
@@ -230,23 +241,41 @@ pub(crate) fn read(
     newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
     txn: &TxnOp,
 ) -> Result<Result<TxnOutcome, Reason>, Fault> {
-    read_if(newest, txn, |_| Ok(()))
+    let outcome = read_if(newest, txn, None, |_| Ok(()))?;
+    Ok(outcome.map(|outcome| outcome.expect("without a time, no key is overdue")))
 }
 
 /// Runs a read-only transaction on the version that `newest` returns, or on a later version, if `allows` accepts the
 /// policy of that version. A read of a single key is answered from memory if possible, without an LMDB transaction.
+///
+/// The outcome is `None` if it would depend on a key whose deadline is at or before `time`.
 pub(crate) fn read_if(
     mut newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
     txn: &TxnOp,
+    time: Option<Moment>,
     allows: impl Fn(&PolicyState) -> Result<(), Reason>,
-) -> Result<Result<TxnOutcome, Reason>, Fault> {
+) -> Result<Result<Option<TxnOutcome>, Reason>, Fault> {
     let version = newest()?;
     if let Some(outcome) = version.outcome(txn) {
-        return Ok(allows(version.policy()).map(|()| outcome));
+        let is_overdue = match (&outcome.results[..], time) {
+            ([OpResult::Get(Some(entry))], Some(time)) => {
+                entry.expires_at.is_some_and(|deadline| deadline <= time.system_time())
+            }
+            _ => false,
+        };
+        return Ok(allows(version.policy()).map(|()| (!is_overdue).then_some(outcome)));
     }
     drop(version);
     let view = View::open(newest)?;
-    allows(view.policy()).map_or_else(|denial| Ok(Err(denial)), |()| view.query(txn))
+    if let Err(denial) = allows(view.policy()) {
+        return Ok(Err(denial));
+    }
+    if let Some(time) = time
+        && view.sees_overdue(txn, time)?
+    {
+        return Ok(Ok(None));
+    }
+    Ok(view.query(txn)?.map(Some))
 }
 
 /// If `txn` has no conditions and only reads the current value of one key, returns that `Get` operation.
@@ -304,6 +333,11 @@ impl StateVersion {
     /// The group's format level: a number that says which formats of log entries, rows and messages members may use.
     pub(crate) fn level(&self) -> Level {
         self.head.level
+    }
+
+    /// A moment before which no key expires. `None` if no key has a deadline.
+    pub(crate) fn next_deadline(&self) -> Option<Moment> {
+        self.next_deadline
     }
 
     /// Whether the group has run out of space, and so rejects commands that need more.
@@ -367,7 +401,8 @@ impl Store {
                 let (tables, txn) = (self.tables, self.writers_txn()?);
                 let (head, membership) = (tables.meta(&txn)?, tables.find_meta(&txn)?);
                 let auth = AuthState::read(tables, &txn)?;
-                Ok(Arc::new(StateVersion::flushed(self.clone(), head, membership, auth)))
+                let next = tables.first_deadline(&txn)?;
+                Ok(Arc::new(StateVersion::flushed(self.clone(), head, membership, auth, next)))
             })?;
             // A flush publishes its deferred rows a moment after its commit. This view has no
             // memtable that would make up for older ones.

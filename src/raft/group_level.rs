@@ -108,6 +108,12 @@ impl GroupLevel {
         self.agreed(others, fresh).or(lowest)
     }
 
+    /// Whether a member is known to keep the group below the highest level of this one.
+    pub(crate) fn is_kept_down(&self) -> bool {
+        let members = self.members.lock().ignore_poison();
+        self.own.is_held || members.values().any(|(level, _)| *level < self.own.highest)
+    }
+
     fn agreed(&self, others: impl Iterator<Item = u64>, fresh: Duration) -> Option<Level> {
         if self.own.is_held {
             return None;

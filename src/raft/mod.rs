@@ -18,6 +18,7 @@
 //! | [`replication`] | sends votes, entries and snapshots to the other members |
 //! | [`calls`] | the only calls through which openraft is awaited |
 //! | [`group_level`] | which formats of entries, rows and messages the members may use |
+//! | [`group_clock`] | the time by which keys expire |
 //! | [`state`] | the applied state, the two threads that change it, and watches |
 //! | [`directories`] | the data directory and the log directory |
 //! | [`identity`] | the ids of the member and of its group, which are stored with the log |
@@ -46,6 +47,7 @@ mod conformance;
 pub(crate) mod directories;
 mod entry;
 pub(crate) mod format;
+pub(crate) mod group_clock;
 pub(crate) mod group_level;
 pub(crate) mod identity;
 pub(crate) mod leadership;

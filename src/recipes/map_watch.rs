@@ -350,7 +350,12 @@ impl<T: DeserializeOwned> Feed<T> {
         match self.map.parts().2.decode(&kv.key, &kv.value) {
             Ok(value) => {
                 self.unreadable.remove(&self.map, &kv.key);
-                MapChange::Put(MapEntry { key, value, revision: kv.mod_revision })
+                MapChange::Put(MapEntry {
+                    key,
+                    value,
+                    revision: kv.mod_revision,
+                    expires_at: kv.expires_at,
+                })
             }
             Err(error) => {
                 self.unreadable.insert(&self.map, &kv.key);

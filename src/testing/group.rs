@@ -294,7 +294,7 @@ impl Group {
         self.ask(move |driver| driver.run_until(time, |_| None::<()>)).await;
     }
 
-    /// Jumps ahead in time, for example by days, but only for keys with a time to live and for the
+    /// Jumps ahead in time, for example by days, but only for keys that expire, plain leases and the
     /// wall clocks. Keys whose time is up are gone when this returns.
     ///
     /// Sessions stay, and timers do not notice the jump. It also runs the group for a second or
@@ -311,9 +311,11 @@ impl Group {
         }
         self.run_for(SKIP_SETTLES).await;
         self.network.skip(time);
+        let network = self.network.clone();
         let set = move |driver: &mut Driver| {
             let (now, clocks) = (driver.now(), driver.slots.iter().map(|slot| &slot.clock));
             clocks.chain([&driver.clock]).for_each(|clock| clock.set(clock.at(now) + time, now));
+            network.note_clocks_set();
         };
         self.ask(set).await;
         self.run_for(SKIP_SETTLES).await;
@@ -336,17 +338,19 @@ impl Group {
 
     /// Sets the wall clocks of all processes, for example to just before the slot of a [job](crate::recipes::job). They
     /// begin at the real time, and move with the group's time. [`Client::system_time`] reads them. Timers and sessions do
-    /// not depend on them.
+    /// not depend on them, but the deadlines of keys do.
     pub async fn set_clocks(&self, time: SystemTime) {
+        let network = self.network.clone();
         let set = move |driver: &mut Driver| {
             let clocks = driver.slots.iter().map(|it| &it.clock).chain([&driver.clock]);
             clocks.for_each(|clock| clock.set(time, driver.now()));
+            network.note_clocks_set();
         };
         self.ask(set).await;
     }
 
     /// Sets the wall clock of one process, like [`set_clocks`](Self::set_clocks). Its clock keeps the difference after
-    /// a restart.
+    /// a restart. The group's time ignores such a jump, unless a second voter makes it too.
     pub async fn set_clock(&self, index: usize, time: SystemTime) {
         self.check(index);
         self.ask(move |driver| driver.slots[index].clock.set(time, driver.now())).await;

@@ -47,6 +47,7 @@ struct Links {
     partitions: usize,
     /// The sum of all calls of `Group::skip`. The network is what all processes share.
     skipped: Duration,
+    clock_settings: u64,
 }
 
 #[derive(Debug)]
@@ -111,6 +112,10 @@ impl TestNetwork {
 
     pub(super) fn skip(&self, time: Duration) {
         self.links().skipped += time;
+    }
+
+    pub(super) fn note_clocks_set(&self) {
+        self.links().clock_settings += 1;
     }
 
     /// Puts these processes on a new side, on which they reach only each other.
@@ -201,6 +206,10 @@ impl World for Interface {
 
     fn skipped_time(&self) -> Duration {
         self.network.links().skipped
+    }
+
+    fn clock_settings(&self) -> u64 {
+        self.network.links().clock_settings
     }
 
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {

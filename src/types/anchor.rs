@@ -85,11 +85,15 @@ pub struct AnchorUsage {
     pub bytes: u64,
     /// The limit of the store.
     pub bytes_max: u64,
-    /// The prefixes whose keys take the most bytes, the largest first.
+    /// The prefixes whose keys take the most bytes, the largest first. The leases themselves
+    /// count as [`LEASES`](Self::LEASES).
     pub largest: Vec<(String, u64)>,
 }
 
 impl AnchorUsage {
+    /// The name in [`largest`](Self::largest) for the leases that are not sessions, without their keys.
+    pub const LEASES: &str = "(leases)";
+
     /// Whether the data can be saved.
     #[must_use]
     pub fn fits(&self) -> bool {
@@ -101,7 +105,7 @@ impl AnchorUsage {
     pub(crate) fn excess(&self) -> String {
         format!(
             "the data takes at least {} KiB, and the anchor keeps {} KiB: delete keys, or use \
-             volumes. `quorate status` names the largest prefixes",
+             volumes. `quorate status` names what takes the room",
             self.bytes.div_ceil(1024),
             self.bytes_max / 1024
         )
@@ -114,7 +118,11 @@ impl fmt::Display for AnchorUsage {
         write!(f, "the data takes {used} of the anchor's {} KiB", self.bytes_max / 1024)?;
         self.largest.iter().enumerate().try_for_each(|(at, (prefix, bytes))| {
             let before = if at == 0 { ", most of it in" } else { "," };
-            write!(f, "{before} {prefix:?} ({} KiB)", bytes.div_ceil(1024))
+            let size = bytes.div_ceil(1024);
+            if prefix == Self::LEASES {
+                return write!(f, "{before} leases ({size} KiB, see `quorate leases`)");
+            }
+            write!(f, "{before} {prefix:?} ({size} KiB)")
         })
     }
 }

@@ -3,6 +3,7 @@
 use super::{LeaseId, Revision};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::time::SystemTime;
 
 /// A key with its value and the metadata that the group keeps about it.
 ///
@@ -34,6 +35,11 @@ pub struct KeyValue {
     pub version: u64,
     /// The lease that the key is attached to. The key is deleted when the lease ends.
     pub lease: Option<LeaseId>,
+    /// The [deadline](super::Expiry) of the key. A key has a lease or a deadline, never both.
+    ///
+    /// serde leaves this field out, so that an entry that an earlier version has stored can be read.
+    #[serde(skip)]
+    pub expires_at: Option<SystemTime>,
 }
 
 /// A change of one key.
@@ -59,7 +65,7 @@ pub enum Event {
         /// The key with its previous value, if the key existed and the watch asked for previous values.
         prev: Option<KeyValue>,
     },
-    /// The key was deleted, by a request or because its lease ended.
+    /// The key was deleted, by a request, at its deadline, or because its lease ended.
     Delete {
         /// The key.
         key: Bytes,

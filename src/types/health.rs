@@ -171,6 +171,12 @@ pub enum Alarm {
     /// This member had applied writes that its group lacks, as after another member was started on an
     /// old copy of its directory. It has kept its earlier state aside, and its log says where.
     WritesDropped,
+    /// The wall clock of a voter has jumped, and no second voter confirms the jump. Or keys have
+    /// deadlines, and the clock is more than a second from the [group's time](crate::_docs::expiry#the-groups-time).
+    WrongClock {
+        /// The member with that clock.
+        member: NodeId,
+    },
 }
 
 impl Alarm {
@@ -204,6 +210,7 @@ impl Alarm {
             Self::StillSolo => "still_solo",
             Self::WeakSecret => "weak_secret",
             Self::WritesDropped => "writes_dropped",
+            Self::WrongClock { .. } => "wrong_clock",
         }
     }
 }
@@ -287,7 +294,7 @@ impl fmt::Display for Alarm {
             }
             Self::NotSaved => f.write_str("the anchor has no current saved state: `quorate status` says why"),
             Self::AnchorNearlyFull => {
-                f.write_str("the anchor is nearly full: `quorate status` names the largest prefixes")
+                f.write_str("the anchor is nearly full: `quorate status` names what takes the room")
             }
             Self::NoCopy => {
                 f.write_str("a replica has no copy of the data, because of its disk: its log says why")
@@ -312,6 +319,11 @@ impl fmt::Display for Alarm {
             ),
             Self::WritesDropped => f.write_str(
                 "the member had applied writes that the group lacks: its log says where it has kept them",
+            ),
+            Self::WrongClock { member } => write!(
+                f,
+                "the clock of member {member} differs from the group's time, by which keys expire: \
+                 set the members' clocks right. A single voter follows its clock again after a restart"
             ),
             Self::OptionsDiffer => {
                 f.write_str("replicas differ in the options voters or learners")

@@ -37,7 +37,7 @@ pub const BATCH_MAX: usize = 4096;
 pub const EXPIRE_LEASES_MAX: usize = 1000;
 /// The most keys that may be attached to one lease. When the lease ends, the group deletes them all in one revision.
 pub const LEASE_KEYS_MAX: u64 = 100 * THOUSAND as u64;
-/// The longest time to live of a lease: 100 years.
+/// The longest time to live of a lease or a key: 100 years.
 pub const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// The maximum timeout of one call. A longer timeout is reduced to this value.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(60);

@@ -11,6 +11,7 @@
 //! | `numbers` | revisions, ids and fencing tokens |
 //! | `revision_mark` | the ages of revisions |
 //! | `events` | keys with their values, and changes of them |
+//! | `expiry` | the deadlines of keys |
 //! | `range` | ranges of keys |
 //! | `reads` | the options and results of reads |
 //! | `compare`, `ops` | transactions and their results |
@@ -25,6 +26,7 @@ mod backup;
 mod compare;
 mod credentials;
 mod events;
+mod expiry;
 mod group_events;
 mod health;
 pub mod limits;
@@ -52,6 +54,8 @@ pub(crate) use compare::{Operand, Relation};
 pub use credentials::Credentials;
 pub(crate) use credentials::{CredentialsKind, Secret, SecretSource};
 pub use events::{Changes, Event, KeyValue};
+pub use expiry::Expiry;
+pub(crate) use expiry::{Moment, PutDeadline};
 pub use group_events::{GroupEvent, LeaderLoss, RecentEvent};
 pub use health::{Alarm, Health, Problem};
 pub use numbers::{FencingToken, LeaseId, NodeId, Revision};

@@ -2,9 +2,12 @@
 //!
 //! The client sends even a plain put, get, delete or range read as a transaction with one operation.
 
-use super::{Compare, KeyRange, KeyValue, LeaseId, Page, Revision, SortBy};
+use super::{
+    Compare, Expiry, KeyRange, KeyValue, LeaseId, Moment, Page, PutDeadline, Revision, SortBy,
+};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// One operation of a transaction.
 ///
@@ -35,9 +38,11 @@ pub(crate) struct PutOp {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
     pub(crate) lease: Option<LeaseId>,
+    /// A valid put has at most one of `lease`, `deadline` and `ignore_lease`.
+    pub(crate) deadline: Option<PutDeadline>,
     /// Keep the value that the key has.
     pub(crate) ignore_value: bool,
-    /// Keep the lease that the key has.
+    /// Keep the lease or the deadline that the key has.
     pub(crate) ignore_lease: bool,
     pub(crate) prev: bool,
 }
@@ -45,7 +50,24 @@ pub(crate) struct PutOp {
 impl PutOp {
     /// A put without a lease and without options.
     pub(crate) fn new(key: Bytes, value: Bytes) -> Self {
-        Self { key, value, lease: None, ignore_value: false, ignore_lease: false, prev: false }
+        Self {
+            key,
+            value,
+            lease: None,
+            deadline: None,
+            ignore_value: false,
+            ignore_lease: false,
+            prev: false,
+        }
+    }
+
+    pub(crate) fn set_expiry(&mut self, expiry: Expiry) {
+        self.deadline = match expiry {
+            Expiry::Never | Expiry::Keep => None,
+            Expiry::After(time) => Some(PutDeadline::after(time)),
+            Expiry::At(moment) => Some(PutDeadline::At(Moment::of(moment))),
+        };
+        self.ignore_lease |= expiry == Expiry::Keep;
     }
 }
 
@@ -166,12 +188,28 @@ impl Op {
         self.edit_put(|put| put.lease = Some(lease))
     }
 
+    /// For a put: lets the key expire after `time`, as [`Put::ttl`](crate::client::Put::ttl) does.
+    pub fn ttl(self, time: Duration) -> Self {
+        self.expiry(time)
+    }
+
+    /// For a put: sets or keeps the deadline of the key, as [`Put::expiry`](crate::client::Put::expiry) does.
+    pub fn expiry(self, expiry: impl Into<Expiry>) -> Self {
+        self.edit_put(|put| put.set_expiry(expiry.into()))
+    }
+
+    /// For a put: keeps the deadline of the key, if the key exists and has one. Unlike with [`Expiry::Keep`], the put
+    /// creates a missing key, and detaches the key from its lease. etcd's API uses this for a put without a lease.
+    pub fn keep_deadline(self) -> Self {
+        self.edit_put(|put| put.deadline = Some(PutDeadline::Keep))
+    }
+
     /// For a put: keeps the current value of the key. The key must exist, and the given value must be empty.
     pub fn ignore_value(self) -> Self {
         self.edit_put(|put| put.ignore_value = true)
     }
 
-    /// For a put: keeps the current lease of the key. The key must exist, and no other lease may be given.
+    /// For a put: keeps the current lease or deadline of the key. The key must exist, and no other may be given.
     pub fn ignore_lease(self) -> Self {
         self.edit_put(|put| put.ignore_lease = true)
     }

@@ -42,8 +42,8 @@ use super::socket::{self, Socket, Stream};
 use super::socket_owners::SocketOwners;
 use super::tcp::{self, BoundPort};
 use super::turns::Turns;
-use crate::api::Response;
 use crate::api::level::{Level, Levels};
+use crate::api::{Call, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
@@ -61,6 +61,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
+use tower::ServiceExt;
 
 /// The pause after a failed `accept`. It prevents a busy loop while the process has no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -336,7 +337,11 @@ fn serve_connection(
                 let mut service = context.handler.service(caller, shown);
                 if level < Level::NEWEST {
                     let adapt = move |response: Response| response.for_level(level);
-                    service = Service::new(tower::ServiceExt::map_response(service, adapt));
+                    let adapt_pushes = move |mut call: Call| {
+                        call.request.adapt_pushes(level);
+                        call
+                    };
+                    service = Service::new(service.map_request(adapt_pushes).map_response(adapt));
                 }
                 let handler = (service, context.handler.traffic());
                 connection.memory = (caller == 0).then(|| context.client_memory.part());

@@ -1,4 +1,5 @@
-//! Tests of long leases under changes of the leader, of puts with a time to live, and of comparisons of counts.
+//! Tests of long leases under changes of the leader, of puts with a time to live below the
+//! level of deadlines, and of comparisons of counts.
 
 use futures::future::try_join_all;
 use quorate::testing::Group;
@@ -13,6 +14,14 @@ const REMOTE: usize = 3;
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
+}
+
+/// Members that store no deadlines, as during an upgrade from 0.2, and a remote client.
+async fn start_at_older_level(members: usize) -> Group {
+    let group =
+        Group::builder(members).node(|node| node.hold_format_level()).start().await.unwrap();
+    group.add_client().await.unwrap();
+    group
 }
 
 /// Three members at the newest format level, and a remote client.
@@ -239,8 +248,8 @@ async fn thousands_of_long_leases_share_their_entries_and_do_not_hold_up_writes(
 }
 
 #[tokio::test]
-async fn keys_with_a_ttl_share_leases_and_each_lives_its_time_and_at_most_a_tenth_more() {
-    let group = start().await;
+async fn at_the_older_level_keys_share_leases_and_live_their_time_and_at_most_a_tenth_more() {
+    let group = start_at_older_level(3).await;
     let test = async |client: Client| {
         let client = client.namespace("shop/");
         let puts =
@@ -267,7 +276,7 @@ async fn keys_with_a_ttl_share_leases_and_each_lives_its_time_and_at_most_a_tent
 
 #[tokio::test]
 async fn a_put_with_a_ttl_takes_a_new_lease_after_the_shared_one_was_revoked() {
-    let group = start().await;
+    let group = start_at_older_level(3).await;
     let test = async |client: Client| {
         client.put("a", "1").ttl(MINUTE).await.unwrap();
         let first = lease_of(&client, "a").await.unwrap();
@@ -289,7 +298,7 @@ async fn a_put_with_a_ttl_takes_a_new_lease_after_the_shared_one_was_revoked() {
 
 #[tokio::test]
 async fn a_put_with_a_ttl_takes_a_new_lease_if_the_shared_one_is_full() {
-    let group = Group::start(1).await.unwrap();
+    let group = start_at_older_level(1).await;
     let test = async |client: Client| {
         let hour = MINUTE * 60;
         client.put("first", "").ttl(hour).await.unwrap();
@@ -307,10 +316,12 @@ async fn a_put_with_a_ttl_takes_a_new_lease_if_the_shared_one_is_full() {
 }
 
 #[tokio::test]
-async fn a_ttl_below_the_shortest_lease_is_raised_to_it() {
-    let group = Group::start(1).await.unwrap();
+async fn at_the_older_level_a_short_ttl_is_raised_and_a_moment_is_refused() {
+    let group = start_at_older_level(1).await;
     let test = async |client: Client| {
-        client.put("a", "").ttl(Duration::from_nanos(1)).await.unwrap();
+        let moment = client.put("a", "").expiry(client.system_time() + MINUTE).await;
+        assert_eq!(*moment.unwrap_err().reason(), quorate::Reason::DeadlinesNotSupported);
+        client.put("a", "").ttl(Duration::from_millis(1)).await.unwrap();
         client.put("b", "").ttl(seconds(1)).await.unwrap();
         assert_eq!(lease_of(&client, "a").await, lease_of(&client, "b").await);
         sleep(seconds(3)).await;
@@ -319,45 +330,6 @@ async fn a_ttl_below_the_shortest_lease_is_raised_to_it() {
         assert_eq!(client.range(..).await.unwrap().count, 0);
     };
     group.on(0, test).await;
-}
-
-#[tokio::test]
-async fn a_bad_put_with_a_ttl_gets_a_clear_error_and_creates_neither_key_nor_lease() {
-    let group = Group::start(1).await.unwrap();
-    let test = async |client: Client| {
-        let put = || client.put("key", "");
-        for (put, text) in [
-            (put().ttl(Duration::ZERO), "is zero"),
-            (put().ttl(Duration::MAX), "longer than 100 years"),
-            (put().ttl(MINUTE).lease(7.into()), "leave out `lease`"),
-            (put().ignore_lease().ttl(MINUTE), "leave out `lease`"),
-            (client.put("", "").ttl(MINUTE), "at least one byte"),
-        ] {
-            let error = put.await.unwrap_err();
-            assert!(error.to_string().contains(text) && !error.may_have_applied(), "{error}");
-        }
-        assert_eq!(client.lease_list().await.unwrap(), []);
-        assert_eq!(client.range(..).await.unwrap().count, 0);
-        put().ttl(limits::TTL_MAX).await.unwrap();
-    };
-    group.on(0, test).await;
-}
-
-#[tokio::test]
-async fn a_put_with_a_ttl_keeps_its_timeout_and_does_not_depend_on_the_put_that_began_the_grant() {
-    let group = start().await;
-    group.isolate(0).await;
-    let begin = async |client: Client| {
-        let mut stalled = client.put("stalled", "").ttl(MINUTE).timeout(seconds(1)).into_future();
-        assert!(futures::poll!(&mut stalled).is_pending());
-        let began = Instant::now();
-        let error = client.put("late", "").ttl(MINUTE).timeout(seconds(2)).await.unwrap_err();
-        assert!(!error.may_have_applied() && error.is_retryable(), "{error}");
-        assert!((seconds(2)..seconds(3)).contains(&began.elapsed()), "{:?}", began.elapsed());
-    };
-    group.on(0, begin).await;
-    group.heal().await;
-    group.on(0, async |client| client.put("key", "").ttl(MINUTE).await.unwrap()).await;
 }
 
 #[tokio::test]

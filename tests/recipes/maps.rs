@@ -67,7 +67,7 @@ async fn a_counter_that_expires_during_updates_always_has_an_expiry() {
         for _ in 0..400 {
             let count = attempts.update("ada", |count| Some(count.unwrap_or(0) + 1)).await?;
             windows += u32::from(count == Some(1));
-            assert!(client.get("logins/ada").await?.is_none_or(|entry| entry.lease.is_some()));
+            assert!(client.get("logins/ada").await?.is_none_or(|entry| entry.expires_at.is_some()));
             sleep(SECOND / 50).await;
         }
         assert!(windows >= 3, "{windows}");
@@ -78,7 +78,9 @@ async fn a_counter_that_expires_during_updates_always_has_an_expiry() {
 
 #[tokio::test]
 async fn a_transaction_replaces_a_revoked_shared_lease_but_not_one_of_the_application() {
-    on_each_client(async |client| {
+    // Keys share leases only below the level of deadlines.
+    let group = Group::builder(1).node(|node| node.hold_format_level()).start().await.unwrap();
+    let test = async |client: Client| {
         let map = client.map::<u32>("m/").ttl(DAY);
         map.put("a", &1).await?;
         let shared = client.get("m/a").await?.unwrap().lease.unwrap();
@@ -91,9 +93,9 @@ async fn a_transaction_replaces_a_revoked_shared_lease_but_not_one_of_the_applic
         assert_eq!(with_own.await.unwrap_err().kind(), ErrorKind::NotFound);
         assert_refused(&map.set_ttl("b", Duration::ZERO).await.unwrap_err(), "zero");
         assert_eq!(keys(&map.range().await?.entries), "b");
-        Ok(())
-    })
-    .await;
+        Result::<()>::Ok(())
+    };
+    group.on(0, test).await.unwrap();
 }
 
 #[tokio::test]

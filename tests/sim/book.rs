@@ -3,6 +3,7 @@
 //! A run has one thread, so this order is exact. A stamp is the simulated time, made larger than the previous stamp.
 
 use crate::access::Records;
+use crate::deadlines::DeadlineRecords;
 use crate::history::{Mode, Moment, Operation, Outcome, Txn};
 use crate::net::HostId;
 use crate::recipes::RecipeRecords;
@@ -42,6 +43,7 @@ pub struct Pages {
     pub access: Records,
     pub closures: Closures,
     pub recipes: RecipeRecords,
+    pub deadlines: DeadlineRecords,
     /// The revisions that clients asked to compact to.
     pub compactions: Vec<u64>,
     /// The addresses of members that never come back.

@@ -58,6 +58,8 @@ pub struct Setup {
     pub has_closures: bool,
     /// Whether the clients use shards, jobs and the smaller recipes.
     pub has_recipes: bool,
+    /// Whether the clients use keys that expire, and a wall clock can jump.
+    pub has_deadlines: bool,
     /// Whether the revisions begin at the clock. Otherwise they begin at 1, as in old groups and in
     /// quorate-etcd, and a new member can replay the log from its first entry.
     pub begins_at_clock: bool,
@@ -84,7 +86,7 @@ pub struct Setup {
 impl Setup {
     /// Whether the run takes only a few seconds.
     pub fn is_very_short(&self) -> bool {
-        self.has_users || self.has_closures || self.has_recipes
+        self.has_users || self.has_closures || self.has_recipes || self.has_deadlines
     }
 
     /// If the clients run closures: the percentage of those that have to compare counts. An old group refuses them.
@@ -334,6 +336,7 @@ impl Group {
         let (book, has_users) = (self.book.clone(), self.setup.has_users);
         let (host, heartbeat) = (member.host.id, self.setup.heartbeat);
         let (crowded, has_recipes) = (self.setup.crowded(), self.setup.has_recipes);
+        let has_deadlines = self.setup.has_deadlines;
         let (joins, own) = (member.joins, member.address.clone());
         let has_replaced = Arc::clone(&member.has_replaced);
         self.net.runs(host);
@@ -363,6 +366,7 @@ impl Group {
             for worker in 0..workers {
                 let worker = Worker::new(&book, seed, format!("{name}.w{worker}"), host, heartbeat);
                 let worker = if locks { worker.locking() } else { worker };
+                let worker = worker.with_deadlines(has_deadlines);
                 match has_users {
                     true => work::act_as_users(worker, Entrance::Local(authenticator.clone())),
                     false if has_recipes => {
@@ -388,7 +392,8 @@ impl Group {
             let locks = worker == workers || self.setup.is_takeover;
             let worker = Worker::new(&book, seed, format!("remote.w{worker}"), CLIENTS, heartbeat);
             let worker = if locks { worker.locking() } else { worker };
-            let worker = worker.transacting(self.setup.crowded());
+            let worker =
+                worker.transacting(self.setup.crowded()).with_deadlines(self.setup.has_deadlines);
             match self.setup.has_users {
                 true => work::act_as_users(worker, Entrance::Remote(addresses.clone())),
                 false if self.setup.has_recipes => {

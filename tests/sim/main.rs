@@ -27,6 +27,7 @@
 mod access;
 mod book;
 mod check;
+mod deadlines;
 mod dice;
 mod disk;
 mod failing;

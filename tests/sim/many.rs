@@ -182,6 +182,10 @@ fn scenario_for(mutant: Mutant) -> &'static str {
     match mutant {
         Mutant::StartEndsOtherSessions | Mutant::EarlierRenewalsIgnored => "takeover",
         Mutant::LevelRaisedTooEarly => "versions",
+        Mutant::LeadersClockDecides
+        | Mutant::LoneJumpCounts
+        | Mutant::ReadsSeeOverdueKeys
+        | Mutant::WritesSeeOverdueKeys => "deadlines",
         Mutant::RangeMissesDeletes => "transact",
         Mutant::ShardFollowsPlanAlone
         | Mutant::FreedShardIsNotClaimed

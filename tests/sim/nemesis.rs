@@ -66,6 +66,8 @@ enum Fault {
     /// The messages of a member to the other members are held back, and meanwhile its clients lose their connections. So
     /// a renewal that this member has forwarded reaches the leader after a newer one.
     LateRenewal,
+    /// The wall clock of a member jumps, and later returns to the right time.
+    ClockJump,
 }
 
 /// The faults of normal runs. `Suspend` is only used by runs that search for a certain mutant, because sessions give no
@@ -139,6 +141,10 @@ pub struct Nemesis {
     pub found: u64,
     /// How often an older version refused a directory with a newer level.
     pub refused: u64,
+    /// The only member whose wall clock may be wrong.
+    wrong_clock: Option<usize>,
+    /// Whether the group can only see through the current jump as long as no member restarts.
+    jump_needs_memory: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -153,6 +159,7 @@ enum End {
     Power(usize),
     Refusals,
     ClientPause,
+    ClockJump,
     /// The connections of clients to this member are reset.
     Clients(usize),
 }
@@ -165,6 +172,9 @@ impl Nemesis {
         dice.shuffle(&mut mix);
         let is_very_short = group.setup.is_very_short();
         mix.truncate(dice.within(if is_takeover || is_very_short { 2 } else { 0 }, 8) as usize);
+        if group.setup.has_deadlines {
+            mix.extend(vec![Fault::ClockJump; mix.len().div_ceil(2)]);
+        }
         let mut failpoints = Failpoint::ALL.to_vec();
         // Only replicas reach these.
         failpoints.retain(|failpoint| !crate::replicas::FAILPOINTS.contains(failpoint));
@@ -200,6 +210,8 @@ impl Nemesis {
             counts: Vec::new(),
             found: 0,
             refused: 0,
+            wrong_clock: None,
+            jump_needs_memory: false,
         }
     }
 
@@ -220,12 +232,17 @@ impl Nemesis {
             counts,
             found: 0,
             refused: 0,
+            wrong_clock: None,
+            jump_needs_memory: false,
         }
     }
 
     /// Called between two steps: ends faults and begins new ones.
     pub fn act(&mut self, group: &mut Group) {
         let now = group.now;
+        if self.jump_needs_memory && has_lost_memory(group) {
+            self.end(group, End::ClockJump);
+        }
         let (due, later) = self.ends.drain(..).partition(|(at, _)| *at <= now);
         self.ends = later;
         let due: Vec<(Duration, End)> = due;
@@ -268,6 +285,7 @@ impl Nemesis {
         self.ends.clear();
         group.failpoints.disarm();
         group.pause_clients(false);
+        group.net.set_jump(None);
         group.net.mend();
         group.net.accept_all();
         group.net.keep_clients_out(group.now);
@@ -348,6 +366,7 @@ impl Nemesis {
                 group.net.keep_clients_out(until);
                 self.has_reset_clients = true;
             }
+            Fault::ClockJump => self.jump(group, victim, until),
             Fault::ClientPause => {
                 group.pause_clients(true);
                 self.ends.push((until, End::ClientPause));
@@ -490,6 +509,7 @@ impl Nemesis {
                 group.net.reset_clients(index as HostId + 1);
                 self.has_reset_clients = true;
             }
+            End::ClockJump => group.net.set_jump(None),
             End::ClientPause => group.pause_clients(false),
             End::Power(index) => {
                 group.lose_power(index);
@@ -518,6 +538,22 @@ impl Nemesis {
                 }
             }
         }
+    }
+
+    fn jump(&mut self, group: &Group, victim: usize, until: Duration) {
+        let leader = leader_of(group).filter(|_| self.dice.percent(70));
+        let member = *self.wrong_clock.get_or_insert(leader.unwrap_or(victim));
+        let seconds = *self.dice.pick(&[3, 60, 3600, -3, -60]);
+        // A single voter that starts has to trust its clock, and a clock that is behind when the
+        // group first reads it may delay expiries. The checks could not judge either.
+        let needs_memory = seconds < 0 || group.members.len() == 1;
+        if needs_memory && (has_lost_memory(group) || group.book.pages().deadlines.durations < 3) {
+            return;
+        }
+        self.jump_needs_memory = needs_memory;
+        group.book.say(|| format!("the clock of m{member} is off by {seconds} s"));
+        group.net.set_jump(Some((member as HostId + 1, seconds)));
+        self.ends.push((until, End::ClockJump));
     }
 
     /// Unsynced data of a killed process is still there for the next one, and may be lost soon after by a power loss.
@@ -610,6 +646,10 @@ fn can_spare_one(group: &Group) -> bool {
     let is_without = |it: &&Member| it.is_wiped || it.differs || it.is_distrusted();
     let without = group.members.iter().filter(is_without).count();
     (without + 1) * 2 < group.members.len()
+}
+
+fn has_lost_memory(group: &Group) -> bool {
+    group.members.iter().any(|member| !member.is_running() || member.starts > 1)
 }
 
 fn leader_of(group: &Group) -> Option<usize> {

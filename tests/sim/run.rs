@@ -67,8 +67,12 @@ pub fn run(seed: u64) -> Report {
     if std::env::var("SCENARIO").is_ok_and(|name| name.trim() == "slow") {
         return crate::replicas::anchored::run_slow(seed, root.path(), &book);
     }
-    if std::env::var("SCENARIO").is_ok_and(|name| matches!(name.trim(), "anchor" | "settings")) {
-        return crate::replicas::anchored::run(seed, root.path(), &book);
+    if std::env::var("SCENARIO")
+        .is_ok_and(|name| matches!(name.trim(), "anchor" | "settings" | "deadlines-anchor"))
+    {
+        let mut report = crate::replicas::anchored::run(seed, root.path(), &book);
+        report.counts.extend(book.pages().deadlines.counts.clone());
+        return report;
     }
     if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "replicas") {
         return crate::replicas::run(seed, root.path(), book);
@@ -279,9 +283,10 @@ impl Run {
             && self.unfinished(&pages).is_empty()
     }
 
-    /// The shards and tasks that still wait for a process.
+    /// The shards and tasks that still wait for a process, or the keys that wait for their expiry.
     fn unfinished(&self, pages: &Pages) -> Vec<String> {
         match self.group.setup.has_recipes {
+            _ if self.group.setup.has_deadlines => crate::deadlines::overdue(&self.truth),
             true => pages.recipes.unfinished(self.group.now, &self.truth),
             false => Vec::new(),
         }
@@ -314,6 +319,9 @@ impl Run {
             violations.extend(check::all(&pages, &self.truth));
             of_checks = check::permissions::check(&pages, &self.truth, &mut violations);
             of_checks.extend(crate::transact::check(&pages, &self.truth, &mut violations));
+            if self.group.setup.has_deadlines {
+                crate::deadlines::check(&pages, &self.truth, &mut violations);
+            }
             if self.group.setup.has_recipes {
                 of_checks.extend(pages.recipes.check(&self.truth, &mut violations));
             }
@@ -323,6 +331,7 @@ impl Run {
         violations.splice(0..0, pages.violations.iter().cloned());
         let mut counts = self.counts(&pages);
         counts.extend(of_checks);
+        counts.extend(pages.deadlines.counts.clone());
         let summary = format!("{:?}", self.group.setup);
         Report {
             seed: self.group.setup.seed,

@@ -9,6 +9,7 @@
 //! | `auth` | very short runs in which users work on keys while the policy changes, under all faults |
 //! | `transact` | very short runs in which the clients run transactions as closures, under all faults. A third of the groups have an old member |
 //! | `recipes` | the same groups and faults, with clients that use shards, a job and the smaller recipes |
+//! | `deadlines` | very short runs in which the clients use keys that expire, under all faults, and while one wall clock jumps |
 //! | `replicas`, `anchor`, `slow` | have their own parameters: see [`crate::replicas`] |
 
 use crate::check;
@@ -26,8 +27,9 @@ pub fn setup(seed: u64) -> Setup {
         "auth" => auth(seed),
         "transact" => transact(seed),
         "recipes" => Setup { has_closures: false, has_recipes: true, workers: 1, ..transact(seed) },
+        "deadlines" => deadlines(seed),
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, auth, transact, recipes, defragmentation, replicas, anchor, saves, lasting, failover, rollouts, slow, settings, or none"
+            "there is no scenario {other:?}: choose versions, takeover, auth, transact, recipes, deadlines, deadlines-anchor, defragmentation, replicas, anchor, saves, lasting, failover, rollouts, slow, settings, or none"
         ),
     }
 }
@@ -83,6 +85,10 @@ fn transact(seed: u64) -> Setup {
     setup
 }
 
+fn deadlines(seed: u64) -> Setup {
+    Setup { has_users: false, has_deadlines: true, workers: 1, history: History::All, ..auth(seed) }
+}
+
 /// A group that has one of these sizes.
 fn general(seed: u64, sizes: &[usize]) -> Setup {
     let mut dice = Dice::new(seed).fork("setup");
@@ -113,6 +119,7 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
         has_users: false,
         has_closures: false,
         has_recipes: false,
+        has_deadlines: false,
         begins_at_clock: Dice::new(seed).fork("clock").percent(50),
         is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),

@@ -37,6 +37,11 @@ pub fn take_over_randomness(dice: Dice) {
     *RANDOM.lock().unwrap() = Some(dice);
 }
 
+/// What a right wall clock shows at the simulated time `now`.
+pub fn wall_time(now: Duration) -> std::time::SystemTime {
+    std::time::UNIX_EPOCH + BEGINNING + now
+}
+
 /// Sets the simulated time.
 pub fn set_clock(now: Duration) {
     CLOCK.store((BEGINNING + now).as_nanos() as u64, Ordering::Relaxed);

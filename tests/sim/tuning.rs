@@ -113,6 +113,7 @@ fn between(small: &Tuning, mut next: impl FnMut() -> Position) -> Tuning {
         deferral: tables.deferral,
         compaction_rows_min: tables.compaction_rows_min,
         apply_bytes: tables.apply_bytes,
+        overdue_keys_max: tables.overdue_keys_max,
         flush_collect_time: value!(next(), flush_collect_time),
         flush_collect_bytes: value!(next(), flush_collect_bytes),
         cache_bytes: value!(next(), cache_bytes),

@@ -34,6 +34,8 @@ pub(crate) struct Facts {
     /// These two are `None` without the permission `monitor`, and for fixed members.
     pub(crate) autopilot: Option<AutopilotStatus>,
     pub(crate) anchor: Option<AnchorStatus>,
+    /// The least number of leases. They are only counted while the quota is nearly used.
+    pub(crate) leases: Option<u64>,
     /// The reports are `None` if they were not asked for.
     pub(crate) work: Option<quorate::Result<WorkFacts>>,
     pub(crate) uses: Option<quorate::Result<BTreeMap<String, Vec<ConfigUse>>>>,

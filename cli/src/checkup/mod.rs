@@ -19,13 +19,16 @@ use crate::work::facts::WorkFacts;
 use crate::{progress, replicas};
 use facts::Facts;
 use futures::future::{join_all, select_ok};
-use quorate::Client;
+use quorate::admin::{Alarm, Status};
+use quorate::{Client, Reason};
 use std::time::Duration;
 use verdict::Verdict;
 
 /// A member that has run for longer, and is not ready, counts as a problem.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// What a lease takes of the limit of an answer that lists it.
+const LISTED_LEASE_BYTES: u64 = 48;
 
 /// Which reports are read.
 #[derive(Clone, Copy)]
@@ -101,14 +104,15 @@ async fn gather(survey: &Survey, patience: Duration, scope: Scope<'_>) -> Facts 
     };
     let listed = client.members().timeout(ANSWER_TIMEOUT).into_future();
     let young = join_all(survey.answers().map(is_young_and_unready));
-    let (work, uses, listed, young, is_fixed, autopilot, anchor) = tokio::join!(
+    let (work, uses, listed, young, is_fixed, autopilot, anchor, leases) = tokio::join!(
         work,
         uses,
         listed,
         young,
         replicas::has_fixed_members(client),
         replicas::autopilot(client),
-        replicas::anchor(client)
+        replicas::anchor(client),
+        count_leases(client, status)
     );
     let listed = listed.unwrap_or_default();
     for member in &mut facts.members {
@@ -116,7 +120,18 @@ async fn gather(survey: &Survey, patience: Duration, scope: Scope<'_>) -> Facts 
         let mut answers = survey.answers().zip(&young);
         member.is_young = answers.any(|(answer, young)| *young && answer.status.id == member.id);
     }
-    Facts { work, uses, is_fixed, autopilot, anchor, ..facts }
+    Facts { work, uses, is_fixed, autopilot, anchor, leases, ..facts }
+}
+
+async fn count_leases(client: &Client, status: &Status) -> Option<u64> {
+    status.alarms.iter().find(|alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. }))?;
+    match client.lease_list().without_keys().timeout(ANSWER_TIMEOUT).await {
+        Ok(leases) => Some(leases.len() as u64),
+        Err(error) => match error.reason() {
+            Reason::ResultTooLarge { limit } => Some(limit / LISTED_LEASE_BYTES),
+            _ => None,
+        },
+    }
 }
 
 async fn with_second_try<T>(

@@ -15,6 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How many configurations the verdict names.
 const NAMED_MAX: usize = 10;
+/// About what a lease takes of the quota: its row, and the unused part of LMDB's pages.
+const STORED_LEASE_BYTES: u64 = 64;
+/// So many leases are named whatever their share, because the count may end there.
+const MANY_LEASES: u64 = 250_000;
 /// The next step for a group that has a leader, and no permit from its anchor.
 const WITHOUT_PERMIT: &str =
     "check that the leader can read and write the anchor's store: its log has the cause";
@@ -190,6 +194,16 @@ impl Verdict {
         let is_nearly_full = alarms.contains_key(&Alarm::AnchorNearlyFull);
         for (alarm, ids) in alarms {
             self.find(is_urgent(alarm), format!("alarm of {}: {alarm}", text::members(ids)));
+        }
+        let bytes_in_use = facts.statuses().map(|status| status.bytes_in_use).max().unwrap_or(0);
+        if let Some(count) = facts.leases
+            && (count * STORED_LEASE_BYTES > bytes_in_use / 10 || count >= MANY_LEASES)
+        {
+            let text = format!(
+                "leases take room of the quota: the group has at least {count}. They stay until \
+                 they expire or are revoked, also without keys; see `quorate leases`"
+            );
+            self.find(false, text);
         }
         // The anchor explains other findings. One failed call of its store is none by itself.
         if let Some(anchor) = &facts.anchor
@@ -368,6 +382,17 @@ pub(crate) mod tests {
         for facts in [fixed("V"), fixed("VVV"), replicas("VV")] {
             check(&facts, Health::Healthy, "");
         }
+    }
+
+    #[test]
+    fn leases_are_named_if_they_take_a_tenth_of_the_data() {
+        let with_leases = |count| {
+            let mut facts = Facts { leases: Some(count), ..group("V") };
+            facts.members[0].status.as_mut().unwrap().bytes_in_use = 1 << 20;
+            facts
+        };
+        check(&with_leases(1000), Health::Healthy, "");
+        check(&with_leases(2000), Health::Degraded, "at least 2000");
     }
 
     #[test]

@@ -217,20 +217,7 @@ impl<'a> Judging<'a> {
 
     /// Undoes the write of `revision`, which no process can use. Returns the command's failure.
     async fn put_back(&self, revision: Revision, why: &str) -> Failure {
-        let undo = async {
-            let (write, outcome) = match self.around(revision).await?.0 {
-                Some(old) => (Op::put(self.key, old.value), "the earlier value is stored again"),
-                None => (Op::delete(self.key), "the key is deleted again, so the default applies"),
-            };
-            let client = self.client.with_reserve();
-            let is_unchanged = Compare::mod_revision(self.key).equals(revision);
-            let undone = client.txn().when(is_unchanged).then(write).await?;
-            Ok::<_, quorate::Error>(match undone.succeeded {
-                true => outcome,
-                false => "another write has replaced it meanwhile",
-            })
-        };
-        match undo.await {
+        match self.undo(revision).await {
             Ok(outcome) => {
                 Failure::new(Exit::NotTaken, format!("the value is not taken: {why}")).hint(outcome)
             }
@@ -239,6 +226,32 @@ impl<'a> Judging<'a> {
                 &format!("{why}; the earlier value cannot be put back: {error}"),
             ),
         }
+    }
+
+    /// Restores the entry from before the write of `revision`, with its expiry. Returns what has happened.
+    async fn undo(&self, revision: Revision) -> quorate::Result<&'static str> {
+        let client = self.client.with_reserve();
+        let write = async |op, outcome| {
+            let is_unchanged = Compare::mod_revision(self.key).equals(revision);
+            let undone = client.txn().when(is_unchanged).then(op).await?;
+            Ok(if undone.succeeded { outcome } else { "another write has replaced it meanwhile" })
+        };
+        if let (Some(old), new) = self.around(revision).await? {
+            let put = Op::put(self.key, old.value);
+            let put = match (old.expires_at, old.lease) {
+                (Some(deadline), _) => put.expiry(deadline),
+                // Keeping a lease needs no right to use it.
+                (_, Some(_)) if new.is_some_and(|new| new.lease == old.lease) => put.ignore_lease(),
+                (_, Some(lease)) => put.lease(lease),
+                (None, None) => put,
+            };
+            let written: quorate::Result<_> = write(put, "the earlier value is stored again").await;
+            // If the lease has ended, the earlier value would be gone by now.
+            if !written.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                return written;
+            }
+        }
+        write(Op::delete(self.key), "the key is deleted again, so the default applies").await
     }
 
     /// A process that is cut off loses its report with its session, but has not agreed. So a

@@ -19,7 +19,8 @@ use crate::anchor::replace::{self, Replacing};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::interrupt::until_interrupted;
-use crate::output::{Output, Table};
+use crate::lifetime::Lifetime;
+use crate::output::{Output, Table, moment};
 use crate::{escape, keys, typed};
 use changes::FieldChange;
 use document::Document;
@@ -94,6 +95,8 @@ struct Set {
     #[arg(long)]
     create: bool,
     #[command(flatten)]
+    lifetime: Lifetime,
+    #[command(flatten)]
     waiting: Waiting,
     #[command(flatten)]
     replacing: Replacing,
@@ -106,6 +109,8 @@ struct Rollback {
     /// A revision that `config history` lists
     #[arg(value_parser = typed::number)]
     revision: u64,
+    #[command(flatten)]
+    lifetime: Lifetime,
     #[command(flatten)]
     waiting: Waiting,
     #[command(flatten)]
@@ -162,16 +167,18 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
                 return show_changes(&connect().await?, set, &value, out).await;
             }
             let write = async |client: Client| {
+                set.lifetime.check(&client, key.as_bytes()).await?;
                 // The user may lack the right to read.
                 let changes = changes_to(&client, key, &value).await.ok();
-                let put = Op::put(key, value.clone());
-                Ok((keys::write_if(&client, key.as_bytes(), set.compares(), put).await?.0, changes))
+                let put = set.lifetime.applied_to(Op::put(key, value.clone()));
+                let written = keys::write_if(&client, key.as_bytes(), set.compares(), put).await;
+                Ok((written.map_err(|failure| set.lifetime.explain(failure))?.0, changes))
             };
             target(key, &set.replacing, &set.waiting).write(connection, out, write).await
         }
-        Action::Rollback(Rollback { key: Key { key }, revision, replacing, waiting }) => {
+        Action::Rollback(Rollback { key: Key { key }, revision, lifetime, replacing, waiting }) => {
             let write = async |client: Client| {
-                Ok((roll_back(&client, key, (*revision).into()).await?, None))
+                Ok((roll_back(&client, key, (*revision).into(), lifetime).await?, None))
             };
             target(key, replacing, waiting).write(connection, out, write).await
         }
@@ -204,6 +211,7 @@ async fn changes_to(client: &Client, key: &str, new: &str) -> quorate::Result<Ve
 
 async fn show_changes(client: &Client, set: &Set, new: &str, out: Output) -> Result<(), Failure> {
     let key = &set.key.key;
+    set.lifetime.check(client, key.as_bytes()).await?;
     // With a read in place of the write, this only checks the condition.
     keys::write_if(client, key.as_bytes(), set.compares(), Op::range(key).keys_only()).await?;
     let changes = changes_to(client, key, new).await?;
@@ -312,12 +320,19 @@ async fn save(
     until_interrupted(replace::change(&group, flags, may_create, connection, out, write)).await
 }
 
-async fn roll_back(client: &Client, key: &str, revision: Revision) -> Result<Revision, Failure> {
+async fn roll_back(
+    client: &Client,
+    key: &str,
+    revision: Revision,
+    lifetime: &Lifetime,
+) -> Result<Revision, Failure> {
     let Some(copy) = copy_of(client, key, revision).await? else {
         let error = quorate::Error::from(Reason::NotInHistory { revision });
         return Err(Failure::from(error).hint("`quorate config history KEY` shows them"));
     };
-    Ok(client.put(key, copy.value).await?)
+    lifetime.check(client, key.as_bytes()).await?;
+    let written = client.txn().then(lifetime.applied_to(Op::put(key, copy.value))).await;
+    Ok(written.map_err(|error| lifetime.explain(error.into()))?.revision)
 }
 
 /// The history entry for the value of `revision`. A write of the same bytes shares the entry before
@@ -358,8 +373,17 @@ async fn get(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
     }
     if out.is_json() {
         let mut object = json!({ "revision": entry.mod_revision, "is_accepted": is_accepted });
+        if let Some(deadline) = entry.expires_at {
+            object["expires_at"] = moment(deadline).into();
+        }
         escape::set_bytes(&mut object, "value", &entry.value);
         return out.json(&object);
+    }
+    if let Some(deadline) = entry.expires_at {
+        out.note(format!(
+            "the value expires at {}, and the default applies then",
+            moment(deadline)
+        ));
     }
     print_value(&entry.value, out)
 }

@@ -5,6 +5,7 @@
 
 use super::text::printable;
 use crate::holders::unescape;
+use crate::output::moment;
 use crate::{escape, scan};
 use quorate::Consistency::Serializable;
 use quorate::auth::{Access, Permission};
@@ -42,6 +43,7 @@ pub(super) async fn answer(client: &Client, query: &str) -> Result<Value> {
             "key": printable(&entry.key),
             "revision": entry.mod_revision.to_string(),
             "lease": entry.lease.map(|lease| lease.to_string()),
+            "expires_at": entry.expires_at.map(moment),
         })
     });
     let next = entries.get(KEYS_MAX).map(|entry| encoded(&entry.key));

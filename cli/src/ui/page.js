@@ -331,8 +331,12 @@ async function ask(id, query, render) {
 function keyList({ listed, next, is_limited }) {
   position.next = next;
   enablePaging({ previous: position.starts.length > 1, next });
-  const rows = listed.map(({ id, key, lease, revision }) => [
-    [Object.assign(element("button", "", withSpaces(key)), { value: id }), lease && small(`lease ${lease}`)],
+  const rows = listed.map(({ id, key, lease, expires_at, revision }) => [
+    [
+      Object.assign(element("button", "", withSpaces(key)), { value: id }),
+      lease && small(`lease ${lease}`),
+      expires_at && small(`expires ${localTime(expires_at)}`),
+    ],
     revision,
   ]);
   return [

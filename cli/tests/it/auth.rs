@@ -88,7 +88,7 @@ fn an_open_group_gets_tls_a_root_user_and_a_service_with_its_own_prefix_and_lock
 #[test]
 fn a_user_without_rights_sees_what_is_open_and_is_denied_the_rest_at_once() {
     let group = Group::start(1);
-    ask(&group, "put other 1 --ttl 5m").ok();
+    group.put_leased("other", "1", "5m");
     protect(&group);
     let app = |line: &str| ask_as(&group, "app", line);
     for line in ["status", "members", "user show app", "check --duration 0 --heartbeat 10s"] {

@@ -175,7 +175,7 @@ fn a_wait_succeeds_only_if_all_processes_take_the_value() {
     set("limit", "6", &["--processes=3", "--timeout=2s"]).exits(13, "only 2 of 3");
 
     let report = r#"{"process":"paused","member":"elsewhere:1"}"#;
-    group.run(&["put", "quorate/config-use/limit/1", report, "--ttl=60s"]).ok();
+    group.put_leased("quorate/config-use/limit/1", report, "60s");
     set("limit", "7", &["--timeout=2s"]).exits(13, "paused is silent").exits(13, "the member ");
 }
 
@@ -235,7 +235,7 @@ fn a_refused_value_is_not_undone_over_a_later_write_and_a_member_need_not_follow
     let group = Group::start(2);
     let report = |member: &str, rest: &str| {
         let report = format!(r#"{{"process":"p","member":"{member}"{rest}}}"#);
-        group.run(&["put", "quorate/config-use/k/1", &report, "--ttl=1h"]).ok();
+        group.put_leased("quorate/config-use/k/1", &report, "1h");
     };
     let member = &group.addresses()[0];
     report(member, r#","revision":4611686018427387904"#);

@@ -74,12 +74,40 @@ fn a_wait_fails_if_the_write_adds_a_field_that_all_processes_ignore() {
     set("{burst: {rat: 1}, rules: []}").exits(13, "all processes ignore: burst.rat;");
 }
 
+#[test]
+fn a_temporary_value_keeps_its_end_when_the_service_refuses_the_next_one() {
+    let group = Group::start(1);
+    let _service = follower::<Rate>(&group, "north");
+    let set = |value: &str, flag: &str| group.run(&["config", "set", "k", value, flag]);
+    let stored = || {
+        let entry = group.run(&["get", "k", "--json"]).ok().json()["entries"][0].take();
+        ["value", "expires_at", "lease"].map(|field| entry[field].clone())
+    };
+    let refuses_and_puts_back = || {
+        let before = stored();
+        set(r#"{"rate":6}"#, "--wait").exits(6, "--keep-ttl");
+        set(r#"{"rate":6}"#, "--dry-run").exits(6, "--keep-ttl");
+        for flag in ["--keep-ttl", "--no-ttl", "--ttl=2h"] {
+            set(r#"{"rate":-1}"#, flag).exits(13, "the earlier value is stored again");
+            assert_eq!(stored(), before, "{flag}");
+        }
+    };
+    let revision = group.run(&["config", "set", "k", r#"{"rate":5}"#, "--ttl=1h", "--json"]);
+    let revision = revision.ok().json()["revision"].to_string();
+    refuses_and_puts_back();
+    group.put_leased("k", r#"{"rate":4}"#, "1h");
+    refuses_and_puts_back();
+    group.run(&["config", "rollback", "k", &revision]).exits(6, "--no-ttl");
+    group.run(&["config", "rollback", "k", &revision, "--no-ttl"]).ok();
+    assert_eq!(stored(), [json!(r#"{"rate":5}"#), json!(null), json!(null)]);
+}
+
 /// Writes the report of a process that has seen every revision, or none.
 fn report(group: &Group, id: usize, member: Option<&str>, has_seen: bool) {
     let revision = if has_seen { 1_u64 << 62 } else { 0 };
     let report = json!({ "process": format!("p{id}"), "member": member, "revision": revision });
     let key = format!("quorate/config-use/k/{id}");
-    group.run(&["put", &key, &report.to_string(), "--ttl=1h"]).ok();
+    group.put_leased(&key, &report.to_string(), "1h");
 }
 
 #[test]

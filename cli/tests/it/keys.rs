@@ -40,7 +40,7 @@ fn keys_are_written_read_and_deleted() {
 fn binary_keys_and_values_survive_and_do_not_reach_a_terminal() {
     let group = Group::start(1);
     let (key, value) = (OsStr::from_bytes(b"\xff\x1b[2J"), (0..=255).collect::<Vec<u8>>());
-    run_with_input(group.command(&["put", "--ttl", "1h"]).arg(key), &value).ok();
+    run_with_input(group.command(&["put", "--lease", &group.grant("1h")]).arg(key), &value).ok();
     assert_eq!(run(group.command(&["get", "--value-only"]).arg(key)).ok().stdout_bytes, value);
 
     let entry = &group.run(&["get", "", "--prefix", "--json"]).ok().json()["entries"][0];
@@ -85,21 +85,6 @@ async fn large_range_is_read_in_pages_and_a_closed_pipe_ends_it_silently() {
     assert_eq!((ended.status.code(), &ended.stderr[..]), (Some(141), &b""[..]));
 }
 
-#[test]
-fn get_shows_the_remaining_time_and_put_can_keep_it() {
-    let group = Group::start(1);
-    let left =
-        || group.run(&["get", "a", "--json"]).ok().json()["entries"][0]["remaining_ms"].clone();
-    group.run(&["put", "a", "1", "--keep-ttl"]).exits(3, "pass --ttl");
-    group.run(&["put", "a", "1", "--ttl", "1h"]).ok();
-    group.run(&["put", "a", "2", "--keep-ttl"]).ok();
-    assert!((3_500_000..=3_600_000).contains(&left().as_u64().unwrap()));
-    assert!(group.run(&["get", "a"]).ok().stdout.contains("  59m"));
-    assert!(group.run(&["get", "a", "--serializable"]).ok().stdout.contains("  ?  "));
-    group.run(&["put", "a", "3"]).ok();
-    assert!(left().is_null());
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn services_are_listed_with_their_instances() {
     let group = Group::start(1);
@@ -125,15 +110,15 @@ async fn services_are_listed_with_their_instances() {
 async fn leases_show_their_owners_and_keys_and_can_be_revoked() {
     let group = Group::start(1);
     let session = group.client().await.session(Duration::from_secs(600)).await.unwrap();
-    let written = group.run(&["put", "a", "1", "--ttl", "1h", "--json"]).ok().json();
+    let written =
+        group.run(&["put", "a", "1", "--lease", &group.grant("1h"), "--json"]).ok().json();
     let lease = written["lease"].as_str().unwrap();
     group.run(&["put", "b", "2", "--lease", lease]).ok();
-    group.run(&["put", "", "2", "--ttl", "1h"]).exits(2, "at least one byte");
-    group.run(&["put", "c", "2", "--ttl", "1ms"]).exits(2, "too short");
+    group.run(&["put", "c", "2", "--ttl", "1h", "--lease", lease]).exits(2, "cannot be used");
 
     let listed = group.run(&["leases", "--json"]).ok().json();
     let leases = listed["leases"].as_array().unwrap();
-    assert_eq!(leases.len(), 2, "the refused put has left a lease");
+    assert_eq!(leases.len(), 2);
     let find = |id: &str| leases.iter().find(|it| it["id"] == id).unwrap();
     assert_eq!(find(lease)["keys"], json!([{ "key": "a" }, { "key": "b" }]));
     assert_eq!(find(&session.lease_id().to_string())["owner"], "remote_client");

@@ -347,6 +347,16 @@ impl Group {
         run(&mut self.command(args))
     }
 
+    /// Makes a lease, and returns its id.
+    pub fn grant(&self, ttl: &str) -> String {
+        self.run(&["leases", "grant", ttl, "--json"]).ok().json()["id"].as_str().unwrap().to_owned()
+    }
+
+    /// Writes a key with a lease of its own, which nobody renews.
+    pub fn put_leased(&self, key: &str, value: &str, ttl: &str) {
+        self.run(&["put", key, value, "--lease", &self.grant(ttl)]).ok();
+    }
+
     /// A client of the library, for what the command cannot do.
     pub async fn client(&self) -> Client {
         let mut builder = Client::builder().endpoints(self.addresses()).timeout(PATIENCE);

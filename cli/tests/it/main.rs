@@ -14,6 +14,7 @@ mod config_wait;
 mod connection;
 mod documents;
 mod exclusive;
+mod expiry;
 mod ids;
 mod keys;
 mod kit;

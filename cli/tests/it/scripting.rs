@@ -2,7 +2,6 @@
 
 use crate::auth::{ask, command};
 use crate::kit::{Group, Running, run_with_input, wait_for};
-use serde_json::json;
 
 fn value(group: &Group, key: &str) -> String {
     group.run(&["get", key, "--value-only"]).ok().stdout
@@ -17,7 +16,6 @@ fn a_write_whose_condition_fails_changes_nothing() {
     codes.sort();
     assert_eq!(codes, [0, 11, 11]);
     ask(&group, "put a x --if-value 9 --ttl 10m").exits(11, "last written at revision");
-    assert_eq!(ask(&group, "leases --json").ok().json()["leases"], json!([]));
     let swap = format!("put a x --json --if-value {}", value(&group, "a"));
     let revision = ask(&group, &swap).ok().json()["revision"].take();
     ask(&group, &format!("put a y --if-revision {revision}")).ok();

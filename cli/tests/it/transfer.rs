@@ -35,7 +35,7 @@ fn an_export_of_imported_keys_equals_the_file_and_leaves_out_leased_keys() {
     assert!(descending.lines().eq((0..1100).rev().map(|it| format!("a/{it:04}"))));
 
     let before = ask(&group, "put b 1 --json").ok().json()["revision"].take();
-    ask(&group, "put a/leased 1 --ttl 10m").ok();
+    group.put_leased("a/leased", "1", "10m");
     let shown = on_terminal(&group, &format!("export a/ > {file}")).finish().ok().stdout;
     assert!(shown.contains("exporting [") && shown.contains("left out 1 key"), "{shown}");
     assert!(std::fs::read_to_string(&file).unwrap() == text);

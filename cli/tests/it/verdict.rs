@@ -81,7 +81,7 @@ fn the_work_of_a_process_is_not_running_once_its_member_or_its_renewals_are_miss
     let mut group = Group::start(3);
     let ui = Ui::start(&group);
     let of_member = report("relay", "election", "running", Some(&group.members[2].address));
-    group.run(&["put", "quorate/work-report/relay/1", &of_member, "--ttl=1h"]).ok();
+    group.put_leased("quorate/work-report/relay/1", &of_member, "1h");
     assert!(ask(&group, "work").ok().stdout.contains("running"));
     let id = group.members[2].id;
     ui.state_with("the member of the process", |state| {
@@ -92,7 +92,7 @@ fn the_work_of_a_process_is_not_running_once_its_member_or_its_renewals_are_miss
     wait_for("the silence", || ask(&group, "work").stdout.contains("silent"));
 
     let of_client = report("sweep", "election", "running", None);
-    group.run(&["put", "quorate/work-report/sweep/1", &of_client, "--ttl=20s"]).ok();
+    group.put_leased("quorate/work-report/sweep/1", &of_client, "20s");
     wait_for("the missed renewal", || ask(&group, "work sweep").stdout.contains("silent"));
 }
 
@@ -113,7 +113,7 @@ fn without_any_process_an_interrupted_or_overdue_job_counts_until_it_is_suspende
 
     // Beside a process that runs, the job is retired.
     let other = report("relay", "election", "running", None);
-    group.run(&["put", "quorate/work-report/relay/1", &other, "--ttl=1h"]).ok();
+    group.put_leased("quorate/work-report/relay/1", &other, "1h");
     ask(&group, "health").ok();
     ask(&group, "delete quorate/work-report/relay/1").ok();
     await_health(&group, 7, "`quorate jobs bill --suspend`");

@@ -143,6 +143,9 @@ pub(super) fn put(request: &PutRequest) -> Result<Op, Status> {
     let mut op = Op::put(&request.key, request.value.clone());
     if request.lease != 0 {
         op = op.lease(lease(request.lease));
+    } else if !request.ignore_lease {
+        // etcd's clients cannot see a deadline, so their edits must not remove it.
+        op = op.keep_deadline();
     }
     if request.ignore_value {
         op = op.ignore_value();

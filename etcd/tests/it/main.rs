@@ -4,6 +4,7 @@
 mod auth;
 mod bad_input;
 mod callers;
+mod deadlines;
 mod documents;
 mod fuzz;
 mod grpc;

@@ -7,7 +7,7 @@
 //!
 //! Client, leader and followers only pass the bytes on. A receiving process decodes the command only to validate it and
 //! to fill its [`Summary`]. The most frequent command is a *plain put*: a transaction that consists of one valid put
-//! without a lease and without options. It is recognized and read in place, without an allocation.
+//! without a lease and without options other than a deadline. It is recognized and read in place, without an allocation.
 //!
 //! A member keeps no decoded command. Another thread would free it, after its memory has left the
 //! CPU's cache, and that makes a put slower.
@@ -18,14 +18,17 @@
 //! - Another allocator. That is the application's choice.
 //! - Pools of buffers. They make a put no faster.
 
+mod deadlines;
+
 use super::auth::Caller;
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
-use super::command_rules::check_command;
+use super::command_rules::{check_command, check_deadline};
 use super::key::check_key;
 use super::level::Level;
+use super::lifetime::{peek_deadline, write_lifetime};
 use crate::codec::buffers::with_scratch;
 use crate::codec::layout::{Input, Layout, Malformed};
-use crate::types::{LeaseId, OpKind, PutOp, Shows, TxnOp, limits};
+use crate::types::{LeaseId, OpKind, PutDeadline, PutOp, Shows, TxnOp, limits};
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -36,8 +39,8 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// The encoding of a plain put before its key: a transaction without comparisons, with one operation, a put.
 const BEFORE_PUT: [u8; 10] = [1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
-/// The encoding of a plain put after its value: no lease, three flags that are false, and an empty `otherwise` branch.
-const AFTER_PUT: [u8; 8] = [0; 8];
+/// The encoding of a plain put after its deadline: three flags that are false, and an empty `otherwise` branch.
+const AFTER_PUT: [u8; 7] = [0; 7];
 /// The size of an encoded [`RequestOrigin`].
 const ORIGIN_BYTES: usize = 3 * 8 + 1;
 /// A dummy origin (write id). It reserves the bytes that [`EncodedProposal::with_origin`] fills in later.
@@ -100,10 +103,40 @@ pub(crate) struct Summary {
     pub(crate) names_leases: bool,
     /// Whether the command can change many more keys than its size suggests: it deletes a range or the keys of leases.
     pub(crate) is_wide: bool,
+    pub(crate) deadlines: DeadlineUse,
     /// An upper bound for the size of the keys in the answer, in KiB. `None` if the command must
     /// not be batched with the commands of other callers: its answer can be large, or it is a
     /// compaction or a leader-only command.
     answer_kib: Option<u8>,
+}
+
+/// What the puts of a command do with deadlines. If they differ, the latest of these variants counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DeadlineUse {
+    None,
+    Keeps,
+    Moments,
+    Durations,
+}
+
+impl DeadlineUse {
+    fn of_put(deadline: Option<PutDeadline>) -> Self {
+        match deadline {
+            None => Self::None,
+            Some(PutDeadline::Keep) => Self::Keeps,
+            Some(PutDeadline::At(_)) => Self::Moments,
+            Some(PutDeadline::After(_)) => Self::Durations,
+        }
+    }
+
+    fn of_txn(txn: &TxnOp) -> Self {
+        let uses = txn.operations().map(|op| match &op.0 {
+            OpKind::Put(put) => Self::of_put(put.deadline),
+            OpKind::Txn(nested) => Self::of_txn(nested),
+            OpKind::Get(_) | OpKind::Delete(_) | OpKind::Range(_) => Self::None,
+        });
+        uses.max().unwrap_or(Self::None)
+    }
 }
 
 /// The kind of a command.
@@ -126,14 +159,17 @@ pub(crate) enum CommandKind {
 }
 
 impl Summary {
-    const PLAIN_PUT: Self = Self {
-        kind: CommandKind::PlainPut,
-        is_valid: true,
-        needs_space: true,
-        names_leases: false,
-        is_wide: false,
-        answer_kib: Some(0),
-    };
+    fn of_plain_put(deadline: Option<PutDeadline>) -> Self {
+        Self {
+            kind: CommandKind::PlainPut,
+            is_valid: true,
+            needs_space: true,
+            names_leases: false,
+            is_wide: false,
+            deadlines: DeadlineUse::of_put(deadline),
+            answer_kib: Some(0),
+        }
+    }
 
     fn of(command: &Command) -> Self {
         let (kind, is_wide, answer) = match command {
@@ -143,7 +179,9 @@ impl Summary {
             Command::Register => (CommandKind::Register, false, Some(0)),
             Command::Compact(_) => (CommandKind::Compact, false, None),
             Command::Policy(_) | Command::Tokens(_) => (CommandKind::Auth, false, None),
-            Command::Expire { .. } => (CommandKind::OfLeader, true, None),
+            Command::Expire { .. } | Command::ExpireKeys { .. } => {
+                (CommandKind::OfLeader, true, None)
+            }
             Command::HistoryTick { .. }
             | Command::ClientTick { .. }
             | Command::TokenTick { .. }
@@ -160,6 +198,10 @@ impl Summary {
             needs_space: command.needs_space(),
             names_leases,
             is_wide,
+            deadlines: match command {
+                Command::Txn(txn) => DeadlineUse::of_txn(txn),
+                _ => DeadlineUse::None,
+            },
             answer_kib: answer.map(|bytes| bytes.div_ceil(1024) as u8),
         }
     }
@@ -177,6 +219,7 @@ impl EncodedProposal {
             key,
             value,
             lease: None,
+            deadline,
             ignore_value: false,
             ignore_lease: false,
             prev: false,
@@ -184,19 +227,21 @@ impl EncodedProposal {
         else {
             return None;
         };
-        if !is_valid_put(key, value) {
+        if !is_valid_put(key, value, *deadline) {
             return None;
         }
-        let fixed = 2 + ORIGIN_BYTES + BEFORE_PUT.len() + AFTER_PUT.len();
-        let mut bytes = Vec::with_capacity(fixed + key.size_hint() + value.size_hint());
+        let empty_otherwise = size_of::<u32>();
+        let fixed = 2 + ORIGIN_BYTES + BEFORE_PUT.len() + empty_otherwise;
+        let mut bytes = Vec::with_capacity(fixed + put.size_hint());
         (PROPOSAL_VERSION, Some(PLACEHOLDER)).write(&mut bytes);
         bytes.extend_from_slice(&BEFORE_PUT);
         key.write(&mut bytes);
         value.write(&mut bytes);
+        write_lifetime(None, *deadline, &mut bytes);
         bytes.extend_from_slice(&AFTER_PUT);
         Some(Self {
             bytes: bytes.into(),
-            summary: Summary::PLAIN_PUT,
+            summary: Summary::of_plain_put(*deadline),
             caller: None,
             flags: WriteFlags::NONE,
         })
@@ -237,8 +282,8 @@ impl EncodedProposal {
     /// The put operation if this is a plain put, otherwise `None`. Its key and value share this proposal's bytes.
     pub(crate) fn plain_put(&self) -> Option<PutOp> {
         let is_plain = self.summary.kind == CommandKind::PlainPut;
-        let (key, value) = is_plain.then(|| find_put(&self.bytes))??;
-        Some(PutOp::new(self.bytes.slice(key), self.bytes.slice(value)))
+        let PutFields { key, value, deadline, .. } = is_plain.then(|| find_put(&self.bytes))??;
+        Some(PutOp { deadline, ..PutOp::new(self.bytes.slice(key), self.bytes.slice(value)) })
     }
 
     /// Decodes the command. This fails only for a command that this process has encoded without checking its limits.
@@ -282,8 +327,8 @@ impl EncodedProposal {
 impl From<Proposal> for EncodedProposal {
     fn from(proposal: Proposal) -> Self {
         let bytes = proposal.to_bytes();
-        let summary = match plain_put_length(&bytes) {
-            Some(_) => Summary::PLAIN_PUT,
+        let summary = match find_valid_put(&bytes) {
+            Some(put) => Summary::of_plain_put(put.deadline),
             None => Summary::of(&proposal.command),
         };
         Self { bytes, summary, caller: None, flags: WriteFlags::NONE }
@@ -312,8 +357,8 @@ impl Layout for EncodedProposal {
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         let has_caller = input.peek().first() == Some(&WITH_CALLER);
         let caller = has_caller.then(|| <(u8, Caller)>::read(input)).transpose()?.map(|it| it.1);
-        let (length, summary) = match plain_put_length(input.peek()) {
-            Some(length) => (length, Summary::PLAIN_PUT),
+        let (length, summary) = match find_valid_put(input.peek()) {
+            Some(put) => (put.end, Summary::of_plain_put(put.deadline)),
             None => {
                 let mut rest = input.clone();
                 let command = Proposal::read(&mut rest)?.command;
@@ -344,8 +389,17 @@ fn command_start(bytes: &[u8]) -> usize {
     if bytes.get(1) == Some(&1) { 2 + ORIGIN_BYTES } else { 2 }
 }
 
-/// The positions of key and value, if `bytes` begins with a proposal that has the form of a plain put.
-fn find_put(bytes: &[u8]) -> Option<(Range<usize>, Range<usize>)> {
+/// The parts of an encoded plain put.
+struct PutFields {
+    key: Range<usize>,
+    value: Range<usize>,
+    deadline: Option<PutDeadline>,
+    /// The length of the proposal.
+    end: usize,
+}
+
+/// Finds the parts of the put, if `bytes` begins with a proposal that has the form of a plain put.
+fn find_put(bytes: &[u8]) -> Option<PutFields> {
     let start = command_start(bytes);
     // The byte before the command must be 0 or 1: it is the origin's flag `again`, or the 0 that means "no origin".
     let has_head = bytes.first() == Some(&PROPOSAL_VERSION) && *bytes.get(start - 1)? <= 1;
@@ -358,19 +412,23 @@ fn find_put(bytes: &[u8]) -> Option<(Range<usize>, Range<usize>)> {
     };
     let key = field_at(start + BEFORE_PUT.len())?;
     let value = field_at(key.end)?;
-    (*bytes.get(value.end..)?.first_chunk()? == AFTER_PUT).then_some((key, value))
+    let (deadline, length) = peek_deadline(bytes.get(value.end..)?)?;
+    let rest = value.end + length;
+    let end = rest + AFTER_PUT.len();
+    (bytes.get(rest..end)? == AFTER_PUT).then_some(PutFields { key, value, deadline, end })
 }
 
-/// The length of the proposal at the beginning of `bytes`, if it is a plain put.
-fn plain_put_length(bytes: &[u8]) -> Option<usize> {
-    let (key, value) = find_put(bytes)?;
-    let length = value.end + AFTER_PUT.len();
-    is_valid_put(&bytes[key], &bytes[value]).then_some(length)
+/// Like `find_put`, for bytes that have not been checked.
+fn find_valid_put(bytes: &[u8]) -> Option<PutFields> {
+    let put = find_put(bytes)?;
+    is_valid_put(&bytes[put.key.clone()], &bytes[put.value.clone()], put.deadline).then_some(put)
 }
 
-/// Whether a put of this key and value is within the size limits of every version of quorate (every format level).
-fn is_valid_put(key: &[u8], value: &[u8]) -> bool {
-    value.len() <= limits::VALUE_BYTES_MAX && check_key(key).is_ok()
+/// Whether such a put is valid, and within the size limits of every version of quorate (every format level).
+fn is_valid_put(key: &[u8], value: &[u8], deadline: Option<PutDeadline>) -> bool {
+    value.len() <= limits::VALUE_BYTES_MAX
+        && check_key(key).is_ok()
+        && deadline.is_none_or(|deadline| check_deadline(deadline).is_ok())
 }
 
 fn kind_of_txn(txn: &TxnOp) -> CommandKind {

@@ -26,6 +26,7 @@
 mod batches;
 mod builders;
 mod first_group;
+mod lease_fallback;
 mod local_states;
 mod queries;
 mod registration;
@@ -37,7 +38,6 @@ pub(super) use builders::request;
 pub(super) use local_states::{LocalStates, RequestRules};
 pub(crate) use retry::CallTarget;
 pub(super) use retry::{ATTEMPT_MIN, resends_membership_change};
-pub(super) use shared_leases::{FoundLease, SharedLeases};
 
 use super::answers::{is_closed_without_cause, malformed, unexpected, with_total_wait};
 use super::namespace::Namespace;
@@ -58,6 +58,7 @@ use futures::{FutureExt, select_biased};
 use retry::{
     FailedAttempt, FailedIn, WriteDecision, WriteRetry, attempt_timeout, resends_idempotent_write,
 };
+use shared_leases::SharedLeases;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -239,20 +240,12 @@ impl RequestSender {
         &self.0.namespace
     }
 
-    pub(super) fn caller(&self) -> Option<Caller> {
-        self.0.caller
-    }
-
     pub(super) fn local_states(&self) -> &LocalStates {
         &self.0.writes.local_states
     }
 
     pub(super) fn request_rules(&self) -> RequestRules {
         (self.0.caller, self.0.flags, self.0.timeout)
-    }
-
-    pub(super) fn shared_leases(&self) -> &SharedLeases {
-        &self.0.writes.leases
     }
 
     pub(crate) fn runtime(&self) -> &RuntimeHandle {
@@ -413,24 +406,40 @@ impl RequestSender {
     ) -> BoxFuture<'_, Result<Applied>> {
         Box::pin(async move {
             let mut retry = WriteRetry::new(self.0.target, write.total);
-            if let Some(error) = batch_error {
-                self.prepare_retry(&mut write, &mut retry, error, FailedIn::Batch).await?;
-            }
-            loop {
-                let origin = write.id.as_ref().map(|id| id.origin(retry.may_have_applied()));
-                if origin != write.proposal.origin() {
-                    write.proposal = write.proposal.with_origin(origin);
+            let attempts = async {
+                if let Some(error) = batch_error {
+                    self.prepare_retry(&mut write, &mut retry, error, FailedIn::Batch).await?;
                 }
-                let wait = retry.attempt_timeout(write.id.is_some(), write.time_left());
-                let answer = self.propose_one(write.proposal.clone(), wait).await;
-                let (error, failed_in) = match answer {
-                    Ok(Ok(applied)) => return Ok(applied),
-                    Ok(Err(error)) => (error, FailedIn::Outcome),
-                    Err(error) => (error, FailedIn::Call),
-                };
-                self.prepare_retry(&mut write, &mut retry, error, failed_in).await?;
+                self.send_until_answered(&mut write, &mut retry).await
+            };
+            match attempts.await {
+                Err(refusal) if *refusal.reason() == Reason::DeadlinesNotSupported => {
+                    self.propose_on_leases(write, retry, refusal).await
+                }
+                outcome => outcome,
             }
         })
+    }
+
+    async fn send_until_answered(
+        &self,
+        write: &mut PendingWrite,
+        retry: &mut WriteRetry,
+    ) -> Result<Applied> {
+        loop {
+            let origin = write.id.as_ref().map(|id| id.origin(retry.may_have_applied()));
+            if origin != write.proposal.origin() {
+                write.proposal = write.proposal.clone().with_origin(origin);
+            }
+            let wait = retry.attempt_timeout(write.id.is_some(), write.time_left());
+            let answer = self.propose_one(write.proposal.clone(), wait).await;
+            let (error, failed_in) = match answer {
+                Ok(Ok(applied)) => return Ok(applied),
+                Ok(Err(error)) => (error, FailedIn::Outcome),
+                Err(error) => (error, FailedIn::Call),
+            };
+            self.prepare_retry(write, retry, error, failed_in).await?;
+        }
     }
 
     /// Carries out what `retry` decides after a failed attempt. Returns when the write is ready for its next attempt,

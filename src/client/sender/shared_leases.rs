@@ -1,4 +1,4 @@
-//! The leases that the puts with a time to live share.
+//! The leases that puts with a time to live share while [the group stores no deadlines](super::lease_fallback).
 //!
 //! A put for `time` that finds no lease makes one for a tenth more. Any put can use a lease that ends between its `time`
 //! and a tenth later. So puts with the same or a similar time share a lease during the first tenth of that time.
@@ -19,7 +19,7 @@ const REMEMBERED_MAX: usize = 1024;
 type GrantFuture = BoxFuture<'static, Result<LeaseId>>;
 
 #[derive(Default)]
-pub(crate) struct SharedLeases {
+pub(super) struct SharedLeases {
     /// Oldest first.
     leases: Mutex<Vec<SharedLease>>,
     /// The shortest time to live that the group grants, once the group has refused a shorter one.
@@ -38,7 +38,7 @@ struct SharedLease {
 }
 
 /// The lease for a put.
-pub(crate) enum FoundLease {
+pub(super) enum FoundLease {
     Granted(LeaseId),
     /// Each waiting put drives the grant, so a put that is dropped or no longer polled does not hold up the others.
     Pending(Shared<GrantFuture>),
@@ -61,7 +61,7 @@ impl SharedLease {
 
 impl SharedLeases {
     /// Returns a lease that lives at least `time` from now on. If no lease fits, calls `grant` with a time to live.
-    pub(crate) fn find<F: Future<Output = Result<LeaseId>> + Send + 'static>(
+    pub(super) fn find<F: Future<Output = Result<LeaseId>> + Send + 'static>(
         &self,
         caller: Option<Caller>,
         time: Duration,
@@ -92,12 +92,12 @@ impl SharedLeases {
     }
 
     /// Gives no further put this lease.
-    pub(crate) fn forget(&self, id: LeaseId) {
+    pub(super) fn forget(&self, id: LeaseId) {
         self.leases.lock().ignore_poison().retain(|it| it.id.get() != Some(&id));
     }
 
     /// Forgets a grant that has failed, although other puts may still hold it.
-    pub(crate) fn forget_grant(&self, failed: &Shared<GrantFuture>) {
+    pub(super) fn forget_grant(&self, failed: &Shared<GrantFuture>) {
         let is_failed = |it: &SharedLease| {
             it.grant.as_ref().and_then(WeakShared::upgrade).is_some_and(|it| it.ptr_eq(failed))
         };
@@ -105,7 +105,7 @@ impl SharedLeases {
     }
 
     /// Raises shorter times to `floor` from now on.
-    pub(crate) fn set_floor(&self, floor: Duration) {
+    pub(super) fn set_floor(&self, floor: Duration) {
         *self.floor.lock().ignore_poison() = floor.min(limits::TTL_MAX);
     }
 }

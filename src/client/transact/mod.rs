@@ -27,13 +27,12 @@ use super::answers::{malformed, single_result, with_total_wait};
 use super::pages::Pages;
 use super::recipe_keys::deleted_parts;
 use super::sender::{Freshness, RequestSender};
-use super::writes::ttl::{check_time, with_leases};
 use super::{Client, Commit, KeyTurn};
 use crate::api;
 use crate::error::{DefaultsTo, Error, ErrorKind, Reason, Result, WorkError};
 use crate::types::{
-    Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, RangeOp, Revision,
-    Shows, TxnOp, limits,
+    Compare, Consistency, Expiry, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, RangeOp,
+    Revision, Shows, TxnOp, limits,
 };
 use crate::util::backoff::Backoff;
 use bytes::Bytes;
@@ -42,7 +41,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
-use write_set::{Expiry, WriteSet};
+use write_set::{BufferedExpiry, WriteSet};
 
 /// # Optimistic transactions
 impl Client {
@@ -191,7 +190,7 @@ fn gave_up(waited: Duration, runs: u32, longest: Duration, cause: &str) -> Error
 /// [`Client::transact`].
 ///
 /// A write only enters a buffer, and later reads see it. In an entry that comes from the buffer, the revisions and the
-/// version are 0, because the group assigns them at the commit.
+/// version are 0, and a time to live is no deadline yet, because the group assigns these at the commit.
 ///
 /// A [`Map`](crate::Map) reads and writes typed values with [`get_in`](crate::Map::get_in) and its neighbours.
 ///
@@ -251,6 +250,11 @@ impl Transaction {
         if let Some(written) = self.writes.get(&key) {
             return Ok(written);
         }
+        self.get_stored(key).await
+    }
+
+    /// Reads a key as it is without the closure's writes.
+    async fn get_stored(&mut self, key: Bytes) -> Result<Option<KeyValue>> {
         let read = self.read_key(key.clone()).await;
         let found = self.note(read)?;
         self.reads.add_key(key, found.as_ref());
@@ -291,14 +295,14 @@ impl Transaction {
         Ok(count)
     }
 
-    /// Writes a key at the commit, and detaches it from its lease. The last put or delete of a key counts.
+    /// Writes a key at the commit, without a lease or a deadline. The last put or delete of a key counts.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) {
-        self.writes.put(key.as_ref(), value.into(), Expiry::Never);
+        self.writes.put(key.as_ref(), value.into(), BufferedExpiry::Never);
     }
 
     /// Writes a key at the commit, and attaches it to a lease. The commit fails if the lease has ended.
     pub fn put_leased(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>, lease: LeaseId) {
-        self.writes.put(key.as_ref(), value.into(), Expiry::With(lease));
+        self.writes.put(key.as_ref(), value.into(), BufferedExpiry::With(lease));
     }
 
     /// Lets a key expire `time` after the commit, or never if that is `None`. The value stays, and
@@ -328,10 +332,31 @@ impl Transaction {
         key: impl AsRef<[u8]>,
         time: impl Into<Option<Duration>>,
     ) -> Result<bool> {
-        let time = time.into();
-        self.note(time.map_or(Ok(()), check_time))?;
+        self.set_expiry(key, time.into().map_or(Expiry::Never, Expiry::After)).await
+    }
+
+    /// Like [`set_ttl`](Self::set_ttl), and also takes a moment. With [`Expiry::Keep`], a key that the
+    /// closure has [put](Self::put) keeps the deadline or the lease that it had before the transaction.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`get`](Self::get), and of [`Put::expiry`](super::Put::expiry).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn set_expiry(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        expiry: impl Into<Expiry>,
+    ) -> Result<bool> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        let expiry = expiry.into();
+        let stored =
+            if expiry == Expiry::Keep { self.get_stored(key.clone()).await? } else { None };
+        let expiry = self.note(BufferedExpiry::new(expiry, stored.as_ref()))?;
         let Some(entry) = self.get(key).await? else { return Ok(false) };
-        self.writes.put(&entry.key, entry.value, Expiry::after(time));
+        self.writes.put(&entry.key, entry.value, expiry);
         Ok(true)
     }
 
@@ -484,18 +509,10 @@ impl Transaction {
         let operations = self.writes.len() + usize::from(history_check.is_some());
         check_length(when.len(), "comparisons for its reads: read a range instead of its keys")?;
         check_length(operations, "operations for its writes: delete a range instead of its keys")?;
-        let send = |leases: &[LeaseId], left| {
-            let mut then = self.writes.operations(leases);
-            then.extend(history_check.clone());
-            let txn = TxnOp { when: when.clone(), then, otherwise: Vec::new() };
-            self.sender().txn(txn, Freshness::default(), left)
-        };
-        let write = async {
-            match &self.writes.times()[..] {
-                [] => send(&[], self.time_left()?).await,
-                times => Box::pin(with_leases(&self.client, times, self.time_left()?, send)).await,
-            }
-        };
+        let mut then = self.writes.operations();
+        then.extend(history_check);
+        let txn = TxnOp { when: when.clone(), then, otherwise: Vec::new() };
+        let write = self.sender().txn(txn, Freshness::default(), self.time_left()?);
         let outcome = turn.during_write(&when, Box::pin(write)).await?;
         if outcome.succeeded {
             return Ok(Some(outcome.revision));

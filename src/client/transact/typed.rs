@@ -1,12 +1,11 @@
 //! The reads and writes of a typed [`Map`] inside the closure of a transaction.
 
 use super::Transaction;
-use super::write_set::Expiry;
+use super::write_set::BufferedExpiry;
 use crate::client::value::wrong_type;
-use crate::client::writes::ttl::check_time;
 use crate::client::{Commit, Map};
 use crate::error::{Reason, Result};
-use crate::types::{KeyRange, Revision};
+use crate::types::{Expiry, KeyRange, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::time::Duration;
@@ -82,13 +81,10 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
         let key = self.key_in(tx, key)?;
         let edited = match tx.writes.put_of(&key) {
             Some(written) => written.map(|put| (&put.value[..], put.expiry)),
-            None => tx.typed_reads.get(&key[..]).map(|kv| (&kv.value[..], Expiry::of(kv))),
+            None => tx.typed_reads.get(&key[..]).map(|kv| (&kv.value[..], BufferedExpiry::of(kv))),
         };
         let (stored, expiry) = edited.unzip();
-        let expiry = expiry.unwrap_or(Expiry::after(self.default_ttl()));
-        if let Expiry::After(time) = expiry {
-            check_time(time)?;
-        }
+        let expiry = expiry.map_or_else(|| BufferedExpiry::new(self.default_expiry(), None), Ok)?;
         let value = self.encode_over(value, stored)?;
         tx.writes.put(&key, value, expiry);
         Ok(())
@@ -113,6 +109,24 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
         tx.set_ttl(self.key_in(tx, key)?, time).await
     }
 
+    /// Like [`set_ttl_in`](Self::set_ttl_in), and also takes a moment.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Transaction::set_expiry`], and `BadOption` as for [`get_in`](Self::get_in).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn set_expiry_in(
+        &self,
+        tx: &mut Transaction,
+        key: &str,
+        expiry: impl Into<Expiry>,
+    ) -> Result<bool> {
+        tx.set_expiry(self.key_in(tx, key)?, expiry).await
+    }
+
     /// Lets a key expire `time` from now, or never if that is `None`. The value stays. Returns
     /// `false` if the key does not exist.
     ///
@@ -128,9 +142,27 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
         key: &str,
         time: impl Into<Option<Duration>>,
     ) -> Commit<impl Future<Output = Result<(bool, Revision)>>> {
-        let (client, key, time) = (self.parts().0, self.key(key), time.into());
-        let set = async move |tx: &mut Transaction| tx.set_ttl(key, time).await;
-        Commit::new(client.transact(set).with_revision())
+        self.set_expiry(key, time.into().map_or(Expiry::Never, Expiry::After))
+    }
+
+    /// Like [`set_ttl`](Self::set_ttl), and also takes a moment.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Put::expiry`](crate::client::Put::expiry).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the deadline may still be set.
+    pub fn set_expiry(
+        &self,
+        key: &str,
+        expiry: impl Into<Expiry>,
+    ) -> Commit<impl Future<Output = Result<(bool, Revision)>>> {
+        let key = self.key(key);
+        let expiry = expiry.into();
+        let set = async move |tx: &mut Transaction| tx.set_expiry(key, expiry).await;
+        Commit::new(self.parts().0.transact(set).with_revision())
     }
 
     /// Deletes a key as part of a transaction.

@@ -10,12 +10,16 @@
 //!
 //! Invariant: no two writes of the buffer have a key in common.
 
-use crate::types::{KeyRange, KeyValue, LeaseId, Op, OpKind, PutOp, Revision};
+use crate::api::check_deadline;
+use crate::error::Result;
+use crate::types::{
+    Expiry, KeyRange, KeyValue, LeaseId, Moment, Op, OpKind, PutDeadline, PutOp, Revision,
+};
 use crate::util::erased::sort_by;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::time::Duration;
+use std::time::SystemTime;
 
 /// The writes, by their first key.
 #[derive(Default)]
@@ -29,33 +33,46 @@ struct BufferedWrite {
 
 pub(super) struct BufferedPut {
     pub(super) value: Bytes,
-    pub(super) expiry: Expiry,
+    pub(super) expiry: BufferedExpiry,
 }
 
 /// When a key expires after the commit.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Expiry {
+pub(super) enum BufferedExpiry {
     Never,
     With(LeaseId),
-    /// The key keeps the lease that it has. Unlike `With`, that needs no right to use the lease.
-    Kept(LeaseId),
-    /// The commit finds a lease for this time to live.
-    After(Duration),
+    /// The key keeps the lease or the deadline that it has. Unlike `With`, that needs no right to use the lease.
+    Kept {
+        lease: Option<LeaseId>,
+        expires_at: Option<SystemTime>,
+    },
+    Deadline(PutDeadline),
 }
 
-impl Expiry {
+impl BufferedExpiry {
     /// What an edit of a stored entry keeps.
     pub(super) fn of(stored: &KeyValue) -> Self {
-        stored.lease.map_or(Self::Never, Self::Kept)
+        match (stored.lease, stored.expires_at) {
+            (None, None) => Self::Never,
+            (lease, expires_at) => Self::Kept { lease, expires_at },
+        }
     }
 
-    pub(super) fn after(time: Option<Duration>) -> Self {
-        time.map_or(Self::Never, Self::After)
+    /// `stored` is the entry before the transaction, which only `Expiry::Keep` needs.
+    pub(super) fn new(expiry: Expiry, stored: Option<&KeyValue>) -> Result<Self> {
+        let deadline = match expiry {
+            Expiry::Never => return Ok(Self::Never),
+            Expiry::Keep => return Ok(stored.map_or(Self::Never, Self::of)),
+            Expiry::After(time) => PutDeadline::after(time),
+            Expiry::At(moment) => PutDeadline::At(Moment::of(moment)),
+        };
+        check_deadline(deadline)?;
+        Ok(Self::Deadline(deadline))
     }
 }
 
 impl WriteSet {
-    pub(super) fn put(&mut self, key: &[u8], value: Bytes, expiry: Expiry) {
+    pub(super) fn put(&mut self, key: &[u8], value: Bytes, expiry: BufferedExpiry) {
         let put = Some(BufferedPut { value, expiry });
         self.insert(BufferedWrite { range: KeyRange::key(key), put });
     }
@@ -119,28 +136,18 @@ impl WriteSet {
         self.0.len()
     }
 
-    /// The times to live that need a lease, in the order of their keys.
-    pub(super) fn times(&self) -> Vec<Duration> {
-        let time = |write: &BufferedWrite| match write.put.as_ref()?.expiry {
-            Expiry::After(time) => Some(time),
-            _ => None,
-        };
-        self.0.values().filter_map(time).collect()
-    }
-
-    /// The operations in key order. `leases` has a lease for each of [`times`](Self::times).
-    pub(super) fn operations(&self, leases: &[LeaseId]) -> Vec<Op> {
-        let mut leases = leases.iter().copied();
+    /// The operations in key order.
+    pub(super) fn operations(&self) -> Vec<Op> {
         let operation = |write: &BufferedWrite| {
             let Some(BufferedPut { value, expiry }) = &write.put else {
                 return Op::delete(write.range.clone());
             };
             let mut put = PutOp::new(write.range.start.clone(), value.clone());
             match *expiry {
-                Expiry::Never => {}
-                Expiry::With(lease) => put.lease = Some(lease),
-                Expiry::Kept(_) => put.ignore_lease = true,
-                Expiry::After(_) => put.lease = leases.next(),
+                BufferedExpiry::Never => {}
+                BufferedExpiry::With(lease) => put.lease = Some(lease),
+                BufferedExpiry::Kept { .. } => put.ignore_lease = true,
+                BufferedExpiry::Deadline(deadline) => put.deadline = Some(deadline),
             }
             Op(OpKind::Put(put))
         };
@@ -151,9 +158,11 @@ impl WriteSet {
 impl BufferedWrite {
     fn entry(&self) -> Option<KeyValue> {
         let BufferedPut { value, expiry } = self.put.as_ref()?;
-        let lease = match *expiry {
-            Expiry::With(lease) | Expiry::Kept(lease) => Some(lease),
-            Expiry::Never | Expiry::After(_) => None,
+        let (lease, expires_at) = match *expiry {
+            BufferedExpiry::With(lease) => (Some(lease), None),
+            BufferedExpiry::Kept { lease, expires_at } => (lease, expires_at),
+            BufferedExpiry::Deadline(PutDeadline::At(moment)) => (None, Some(moment.system_time())),
+            BufferedExpiry::Never | BufferedExpiry::Deadline(_) => (None, None),
         };
         Some(KeyValue {
             key: self.range.start.clone(),
@@ -162,6 +171,7 @@ impl BufferedWrite {
             mod_revision: Revision::from(0),
             version: 0,
             lease,
+            expires_at,
         })
     }
 }

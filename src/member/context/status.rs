@@ -26,9 +26,9 @@ impl MemberContext {
         let last_index = self.raft.metrics().borrow_watched().last_log_index;
         // Hide alarms about removed members. The periodic monitor task clears them only at its next run.
         let is_current = |alarm: &Alarm| match alarm {
-            Alarm::Unreachable { member } | Alarm::Diverged { member } => {
-                membership.get_node(&member.get()).is_some()
-            }
+            Alarm::Unreachable { member }
+            | Alarm::Diverged { member }
+            | Alarm::WrongClock { member } => membership.get_node(&member.get()).is_some(),
             _ => true,
         };
         let profiles = self.observation.profiles.of(&membership);

@@ -13,7 +13,7 @@
 //! - If an `Expire` proposal fails, the leader checks again which leases are due instead of resending the proposal.
 
 use super::earlier_renewals::shorten_sessions;
-use super::ticks::{apply, interregnum, log_deadlines, wait_for_own_ticks};
+use super::ticks::{interregnum, log_deadlines, wait_for_own_ticks};
 use crate::api::{Call, Command, Request};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::member::local_member::LocalMember;
@@ -120,7 +120,7 @@ pub(crate) fn expire(local: Arc<LocalMember>) -> BoxFuture<'static, ()> {
             let (deciding_term, leases) = local.state.lessor.due().await;
             failpoint(Failpoint::LeaseDue);
             let command = Command::Expire { deciding_term, leases: leases.clone() };
-            let is_done = apply(&local, command).await;
+            let is_done = local.apply(command).await;
             failpoint(Failpoint::LeaseExpired);
             if mutant(Mutant::ExpireOutlivesTerm) {
                 // A deposed leader insists on its decision.

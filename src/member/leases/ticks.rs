@@ -1,12 +1,11 @@
 //! The leader's task that logs the clock of the leases and the deadlines of [long leases](crate::raft::lessor::long_leases).
 
 use super::earlier_renewals::ELECTION_HEARTBEATS;
-use crate::api::{Command, Proposal};
+use crate::api::Command;
 use crate::member::local_member::LocalMember;
-use crate::raft::calls;
 use crate::raft::lessor::Interregnum;
 use futures::future::BoxFuture;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Proposes the ticks of the leader of `term`. Returns if this member no longer tracks the leases of that term.
 pub(super) fn log_deadlines(local: &LocalMember, term: u64) -> BoxFuture<'_, ()> {
@@ -14,7 +13,7 @@ pub(super) fn log_deadlines(local: &LocalMember, term: u64) -> BoxFuture<'_, ()>
         let lessor = &local.state.lessor;
         while lessor.tick_is_due(term).await {
             let Some(tick) = lessor.tick(term, local.sessions()) else { continue };
-            let is_applied = apply(local, Command::LeaseTick(tick.clone())).await;
+            let is_applied = local.apply(Command::LeaseTick(tick.clone())).await;
             lessor.settle(&tick, is_applied);
             if !is_applied {
                 sleep(local.timing.heartbeat).await;
@@ -30,7 +29,7 @@ pub(super) fn log_deadlines(local: &LocalMember, term: u64) -> BoxFuture<'_, ()>
 pub(super) fn wait_for_own_ticks(local: &LocalMember, term: u64) -> BoxFuture<'_, bool> {
     Box::pin(async move {
         let nothing = Command::Expire { deciding_term: term, leases: Vec::new() };
-        apply(local, nothing).await
+        local.apply(nothing).await
     })
 }
 
@@ -39,13 +38,4 @@ pub(super) fn interregnum(local: &LocalMember, term: u64) -> Interregnum {
     let election = local.timing.heartbeat * ELECTION_HEARTBEATS;
     let outage = local.leader.earlier_silent_for(term).saturating_sub(election);
     Interregnum { election, outage }
-}
-
-/// Proposes a command as the leader. Returns `true` if it has taken effect, and `false` if it has not or may have.
-pub(super) fn apply(local: &LocalMember, command: Command) -> BoxFuture<'_, bool> {
-    Box::pin(async move {
-        let proposed = calls::client_write(&local.raft, Proposal::from(command).into());
-        let answer = timeout(local.timing.patience(), proposed).await;
-        matches!(&answer, Ok(Ok(written)) if matches!(written.data, Some(Ok(_))))
-    })
 }

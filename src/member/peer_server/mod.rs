@@ -16,6 +16,7 @@ use crate::logging::LoggedCondition;
 use crate::mvcc::{ANOTHER_VERSION, LoadError};
 use crate::raft::calls;
 use crate::raft::format::{AppendAnswer, VoteCall};
+use crate::raft::group_clock::{GroupClock, SharedClock};
 use crate::raft::rate_limit::CountGuard;
 use crate::raft::replication::network::{CHUNK_TIMEOUT, DAMAGED, method};
 use crate::raft::state::draft::{Draft, Loaded};
@@ -131,6 +132,7 @@ impl PeerServer {
             (PeerKind::Raft, method::TRANSFER) => self.transfer(from, body).await,
             (PeerKind::Raft, method::HASH_CHECKPOINTS) => self.hash_checkpoints(&body),
             (PeerKind::Raft, method::LAST_LEADER) => self.last_leader(body).await,
+            (PeerKind::Raft, method::CLOCK) => self.clock(from, body),
             (PeerKind::Snapshot, method::REPAIR_BEGIN) => {
                 self.begin_repair_source(from, body).await
             }
@@ -273,6 +275,15 @@ impl PeerServer {
             Ok(None) | Err(_) => Duration::ZERO,
         };
         Ok(silence.to_bytes())
+    }
+
+    /// Tells the leader this member's wall clock, and keeps what the leader knows about all clocks.
+    fn clock(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
+        let clocks: Vec<SharedClock> = read(body)?;
+        if self.context.leader.current().leader == Some(from) {
+            self.context.clock.take_shared(&clocks);
+        }
+        Ok(GroupClock::own_time().to_bytes())
     }
 
     async fn begin_repair_source(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {

@@ -258,6 +258,9 @@ impl Gateway {
             Request::Queries(queries) => self.answer_queries(queries, times),
             Request::ReadIndex => Box::pin(async move { self.read_index(deadline).await }),
 
+            // deadlines.rs
+            Request::GroupTime => self.answer_group_time(deadline),
+
             // saved_reads.rs
             Request::Saves(question) => self.answer_saves(question, deadline),
 

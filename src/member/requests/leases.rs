@@ -6,7 +6,7 @@
 
 use super::gateway::{Gateway, ResponseFuture};
 use super::measurements::RequestTimes;
-use crate::api::{Call, Command, CommandKind, Request, Response};
+use crate::api::{Call, Command, CommandKind, Request, Response, deadline_behind};
 use crate::error::{Error, Reason};
 use crate::fault::{Failpoint, failpoint};
 use crate::member::leases::gathered::{RenewalSender, TIME_LEFT_MIN};
@@ -257,8 +257,39 @@ impl Gateway {
             let remaining = lessor.remaining(only).ok_or_else(|| Error::from(Reason::NoLeader))?;
             let gateway = self.clone();
             let read = move || gateway.lease_status(remaining, keys);
-            if self.caller.is_remote() { self.run_long_read(read, deadline).await? } else { read() }
+            let mut response = match self.caller.is_remote() {
+                true => self.run_long_read(read, deadline).await??,
+                false => read()?,
+            };
+            if let (Some(only), Response::Leases { leases, .. }) = (only, &mut response) {
+                self.add_stand_ins(only, leases, deadline).await?;
+            }
+            Ok(response)
         })
+    }
+
+    /// Gives the remaining time for those of `ids` that a client of 0.2 has got in place of a deadline.
+    async fn add_stand_ins(
+        &self,
+        ids: &[LeaseId],
+        statuses: &mut [Option<LeaseStatus>],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let mut now = None;
+        for (id, status) in ids.iter().zip(statuses).filter(|(_, status)| status.is_none()) {
+            let Some(end) = deadline_behind(*id) else { continue };
+            if now.is_none() && self.context.state.next_deadline().is_some() {
+                now = Some(self.group_time(deadline).await?);
+            }
+            let remaining = now.map(|now| end.since(now)).filter(|left| !left.is_zero());
+            *status = remaining.map(|remaining| LeaseStatus {
+                id: *id,
+                ttl: remaining,
+                remaining,
+                keys: Vec::new(),
+            });
+        }
+        Ok(())
     }
 
     /// Builds the response with the TTL and remaining time of each lease, and with its keys if `keys` is true.

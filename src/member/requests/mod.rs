@@ -9,6 +9,7 @@
 //! | [`caller`] | says who calls: a client in this process, a remote client, or another member |
 //! | [`writes`] | appends writes to the log, and repeats those that no leader has appended |
 //! | [`reads`] | answers reads from this member's state, after a ReadIndex round if they are linearizable |
+//! | [`deadlines`] | holds back what would see a key after its deadline, and turns durations into moments |
 //! | [`saved_reads`] | with an anchor: holds a read back until the changes that it shows are saved |
 //! | [`leases`] | renews leases, and reports their status |
 //! | [`watches`] | answers the calls of watch streams, and pushes rare steps |
@@ -26,6 +27,7 @@ mod admin;
 pub(crate) mod auth;
 mod behind;
 mod caller;
+mod deadlines;
 pub(crate) mod forwarding;
 pub(crate) mod gateway;
 mod leader_connection;

@@ -4,7 +4,8 @@
 //! ([`read_index`](crate::raft::leadership::read_index)). A serializable read skips this step. A *long read* covers a
 //! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
 //!
-//! In a group with an anchor, the answer then waits until the changes that it shows are
+//! A linearizable read that would see a key after its [deadline](super::deadlines) waits for the expiry, and is
+//! repeated. In a group with an anchor, the answer then waits until the changes that it shows are
 //! [saved](super::saved_reads).
 
 use super::forwarding::{late, out_of_time};
@@ -15,9 +16,10 @@ use crate::api::{self, Query, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Failpoint, Mutant, failpoint, mutant};
 use crate::mvcc::{self, View};
+use crate::raft::leadership::read_index::ConfirmedRead;
 use crate::raft::run_blocking;
 use crate::telemetry::metrics::names::RequestKind;
-use crate::types::{Consistency, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
+use crate::types::{Consistency, Moment, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -28,6 +30,14 @@ const QUERIES_BYTES: usize = 4 << 20;
 const SHORT_READ_KEYS: usize = 8;
 /// A batch of queries yields to other tasks each time it has answered this many queries.
 const QUERIES_PER_POLL: usize = 32;
+
+/// What a read does once this member has waited for the entries that it needs.
+enum ReadStart {
+    /// It reads this member's state, and must see no key whose deadline is at or before this time.
+    Here(Option<Moment>),
+    /// The member is so far [behind](super::behind) that another one has to answer.
+    Elsewhere,
+}
 
 impl Gateway {
     /// Answers a serializable read at once, if this member has reached the query's `revision_min` and the read needs no
@@ -47,7 +57,8 @@ impl Gateway {
         }
         record_immediate(&self.context, &query.txn, || {
             api::check(request)?;
-            self.read(query).map(Response::Query)
+            // Without a time no key is overdue.
+            Ok(Response::Query(self.read(query, None)?.ok_or(Reason::TooManyRequests)?))
         })
     }
 
@@ -60,20 +71,34 @@ impl Gateway {
         })
     }
 
-    async fn query(&self, query: Query, record: &mut RequestRecord<'_>) -> Result<Response, Error> {
+    async fn query(
+        &self,
+        mut query: Query,
+        record: &mut RequestRecord<'_>,
+    ) -> Result<Response, Error> {
         let deadline = record.times.deadline;
-        if self.wait_until_applied(query.consistency, query.revision_min, record).await?.is_none() {
+        let start = self.wait_until_applied(query.consistency, query.revision_min, record).await?;
+        let ReadStart::Here(time) = start else {
             return self.read_elsewhere(Request::Query(query), deadline).await;
-        }
+        };
         if query.consistency == Consistency::Serializable {
             self.catch_up_if_denied(std::slice::from_ref(&query), deadline).await?;
         }
-        let (outcome, unsaved) = if self.is_long_read(&query) {
-            let gateway = self.clone();
-            self.run_long_read(move || gateway.read_with_unsaved(&query), deadline).await??
-        } else {
-            failpoint(Failpoint::ReadAnswer);
-            self.read_with_unsaved(&query)?
+        let (outcome, unsaved) = loop {
+            let applied = self.context.progress().applied;
+            let read;
+            if self.is_long_read(&query) {
+                let gateway = self.clone();
+                let work = move || (gateway.read_with_unsaved(&query, time), query);
+                (read, query) = self.run_long_read(work, deadline).await?;
+            } else {
+                failpoint(Failpoint::ReadAnswer);
+                read = self.read_with_unsaved(&query, time);
+            }
+            match read? {
+                Some(read) => break read,
+                None => self.wait_for_next_entry(applied, deadline).await?,
+            }
         };
         if let Some(revision) = unsaved {
             self.wait_until_saved(revision, deadline).await?;
@@ -102,9 +127,10 @@ impl Gateway {
             false => Consistency::Linearizable,
         };
         let revision_min = queries.iter().filter_map(|query| query.revision_min).max();
-        if self.wait_until_applied(consistency, revision_min, record).await?.is_none() {
+        let start = self.wait_until_applied(consistency, revision_min, record).await?;
+        let ReadStart::Here(time) = start else {
             return self.read_elsewhere(Request::Queries(queries), record.times.deadline).await;
-        }
+        };
         if consistency == Consistency::Serializable {
             self.catch_up_if_denied(&queries, record.times.deadline).await?;
         }
@@ -121,12 +147,11 @@ impl Gateway {
                 continue;
             }
             failpoint(Failpoint::ReadAnswer);
-            let outcome =
-                self.read_with_unsaved(query).and_then(|(outcome, unsaved)| match unsaved {
-                    // After this error the client sends the read alone, where it holds up no other.
-                    Some(_) => Err(Reason::ResultTooLarge { limit: QUERIES_BYTES as u64 }.into()),
-                    None => Ok(outcome),
-                });
+            let outcome = self.read_with_unsaved(query, time).and_then(|read| match read {
+                Some((outcome, None)) => Ok(outcome),
+                // The read has to wait. After this error the client sends it alone, where it holds up no other.
+                _ => Err(Reason::ResultTooLarge { limit: QUERIES_BYTES as u64 }.into()),
+            });
             if let Ok(TxnOutcome { results, .. }) = &outcome
                 && let Some(OpResult::Get(Some(kv))) = results.first()
             {
@@ -141,35 +166,48 @@ impl Gateway {
     }
 
     /// Waits until this member has applied the log up to the read index (if linearizable), and reached `revision_min`.
-    /// Returns `None` if the member is so far [behind](super::behind) that another one has to answer.
     async fn wait_until_applied(
         &self,
         consistency: Consistency,
         revision_min: Option<Revision>,
         record: &mut RequestRecord<'_>,
-    ) -> Result<Option<()>, Error> {
+    ) -> Result<ReadStart, Error> {
         let (started, deadline) = (record.times.arrived, record.times.deadline);
         let mut needs_index = consistency == Consistency::Linearizable;
         if mutant(Mutant::ReadWithoutIndex) {
             needs_index = false;
         }
+        let mut time = None;
         if needs_index {
             failpoint(Failpoint::ReadRound);
-            let position = self.confirm_leader(deadline).await?;
+            let confirmed = self.confirm_read(deadline).await?;
             failpoint(Failpoint::ReadConfirmed);
             record.confirmed = Some(Instant::now());
-            let applied = self.unless_behind(self.applied(position.index, deadline)).await;
-            let Some(()) = applied.transpose()? else { return Ok(None) };
+            let applied =
+                self.unless_behind(self.applied(confirmed.position.index, deadline)).await;
+            let Some(()) = applied.transpose()? else { return Ok(ReadStart::Elsewhere) };
             failpoint(Failpoint::ReadApplied);
+            time = confirmed.time;
+        }
+        if mutant(Mutant::ReadsSeeOverdueKeys) {
+            needs_index = false;
+            time = None;
+        }
+        if needs_index && time.is_none() && self.context.state.next_deadline().is_some() {
+            let (position, told) = self.confirm_with_time(deadline).await?;
+            self.applied(position.index, deadline).await?;
+            time = Some(told);
         }
         record.confirmed.get_or_insert(started);
         if let Some(revision) = revision_min {
             let reached = self.context.reached(|progress| progress.revision >= revision);
             let reached = timeout_at(deadline, self.unless_behind(reached)).await;
-            let Some(_) = reached.map_err(|_| late(started))?.transpose()? else { return Ok(None) };
+            let Some(_) = reached.map_err(|_| late(started))?.transpose()? else {
+                return Ok(ReadStart::Elsewhere);
+            };
         }
         record.applied = Some(Instant::now());
-        Ok(Some(()))
+        Ok(ReadStart::Here(time))
     }
 
     /// Whether a read needs a thread of its own. Long reads of remote clients would block the node's runtime, and with
@@ -182,10 +220,15 @@ impl Gateway {
         self.context.state.view().map_err(|fault| self.context.state.fail(fault))
     }
 
-    pub(super) fn read(&self, query: &Query) -> Result<TxnOutcome, Error> {
+    /// Returns `None` if the read would see a key whose deadline is at or before `time`.
+    pub(super) fn read(
+        &self,
+        query: &Query,
+        time: Option<Moment>,
+    ) -> Result<Option<TxnOutcome>, Error> {
         let fail = |fault| self.context.state.fail(fault);
         let newest = || self.context.state.version();
-        let outcome = mvcc::read_if(newest, &query.txn, |it| self.check_read(it, &query.txn));
+        let outcome = mvcc::read_if(newest, &query.txn, time, |it| self.check_read(it, &query.txn));
         outcome.map_err(fail)?.map_err(Error::from)
     }
 
@@ -204,12 +247,17 @@ impl Gateway {
     pub(crate) async fn confirm_leader(
         &self,
         deadline: Instant,
-    ) -> Result<crate::mvcc::LogPosition, Error> {
+    ) -> Result<mvcc::LogPosition, Error> {
+        Ok(self.confirm_read(deadline).await?.position)
+    }
+
+    /// Like [`Self::confirm_leader`], with the group's time if the leader tells it.
+    pub(super) async fn confirm_read(&self, deadline: Instant) -> Result<ConfirmedRead, Error> {
         let started = Instant::now();
         loop {
             let leadership = self.context.leader.current();
             match timeout_at(deadline, self.confirm_once()).await {
-                Ok(Ok(position)) => return Ok(position),
+                Ok(Ok(confirmed)) => return Ok(confirmed),
                 Ok(Err(error)) if !error.is_retryable() => return Err(error),
                 Ok(Err(error)) => {
                     if !self.wait_for_change(&leadership, deadline).await {
@@ -222,10 +270,14 @@ impl Gateway {
     }
 
     /// Gets the read index for a client. The leader gives none without a permit.
-    async fn confirm_once(&self) -> Result<crate::mvcc::LogPosition, Error> {
-        let position = self.context.read_index.confirm().await?;
-        let may_serve = position.node != self.context.identity.node || self.context.may_serve();
-        if may_serve { Ok(position) } else { Err(Reason::NoLeader.into()) }
+    async fn confirm_once(&self) -> Result<ConfirmedRead, Error> {
+        let confirmed = self.context.read_index.confirm_read().await?;
+        let leads = confirmed.position.node == self.context.identity.node;
+        if !leads || self.context.may_serve() {
+            Ok(confirmed)
+        } else {
+            Err(Reason::NoLeader.into())
+        }
     }
 
     /// Waits until this member has applied the log up to `index`.
@@ -242,7 +294,11 @@ impl Gateway {
         }
         let started = Instant::now();
         let confirmed = timeout_at(deadline, self.confirm_once()).await;
-        Ok(Response::ReadIndex(confirmed.map_err(|_| late(started))??.index))
+        let ConfirmedRead { position, time } = confirmed.map_err(|_| late(started))??;
+        Ok(match time {
+            Some(time) => Response::TimedReadIndex(position.index, time),
+            None => Response::ReadIndex(position.index),
+        })
     }
 
     /// Runs a long read on a thread for blocking work. Semaphores limit the number of such reads, in total and for each

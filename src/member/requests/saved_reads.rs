@@ -7,7 +7,7 @@ use super::gateway::{Gateway, ResponseFuture};
 use crate::api::{Query, Response, SavesQuestion};
 use crate::error::{Error, Reason};
 use crate::raft::state::unsaved::InGap;
-use crate::types::{Consistency, OpKind, Revision, TxnOp, TxnOutcome};
+use crate::types::{Consistency, Moment, OpKind, Revision, TxnOp, TxnOutcome};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::future::pending;
@@ -20,22 +20,24 @@ use tokio::time::{Instant, sleep};
 const CAUSE_AHEAD: Duration = Duration::from_millis(100);
 
 impl Gateway {
-    /// Also returns the revision that has to be saved before the caller may get the outcome.
+    /// Also returns the revision that has to be saved before the caller may get the outcome. Returns
+    /// `None` if the read would see a key that is overdue at `time`.
     pub(super) fn read_with_unsaved(
         &self,
         query: &Query,
-    ) -> Result<(TxnOutcome, Option<Revision>), Error> {
-        let outcome = self.read(query)?;
+        time: Option<Moment>,
+    ) -> Result<Option<(TxnOutcome, Option<Revision>)>, Error> {
+        let Some(outcome) = self.read(query, time)? else { return Ok(None) };
         let in_gap = match query.consistency {
             Consistency::Linearizable => InGap::Wait,
             // A transaction of several reads, here as in etcd's client, makes only the first one
             // linearizable, and pins the others to its revision. In a gap they go on, because
             // without a leader that gap would last, and with it a serializable read in pages.
             Consistency::Serializable if names_revision(&query.txn) => InGap::GoOn,
-            Consistency::Serializable => return Ok((outcome, None)),
+            Consistency::Serializable => return Ok(Some((outcome, None))),
         };
         let unsaved = self.context.state.unsaved.shown_by(&query.txn, &outcome, in_gap);
-        Ok((outcome, unsaved))
+        Ok(Some((outcome, unsaved)))
     }
 
     pub(super) fn wait_until_saved(

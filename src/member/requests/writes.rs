@@ -8,7 +8,8 @@
 //!       └ append           on the leader: passes the entries to openraft, and waits until they are applied
 //! ```
 //!
-//! On a replica, the [deployment](crate::member::deployment) stands between the last two steps.
+//! Writes that concern [deadlines](super::deadlines) are prepared between the last two steps. On a replica, the
+//! [deployment](crate::member::deployment) stands there too.
 //!
 //! Invariant: the gateway never repeats a write that may have been appended to a log. The write's error then says that
 //! the outcome is unknown. Only the client sends such a write again, under the same request id, by which the state
@@ -170,6 +171,22 @@ impl Gateway {
         if self.context.space.holds_writes() && !self.wait_for_space(batch, deadline).await {
             return not_appended(batch, Reason::TooManyRequests);
         }
+        if self.concerns_deadlines(leadership.term, batch) {
+            return self
+                .append_in_time(leadership.term, batch, forwarded, deadline, progress)
+                .await;
+        }
+        self.append_or_deploy(batch, forwarded, deadline, progress).await
+    }
+
+    /// Appends the writes, through the deployment if there is one.
+    pub(super) async fn append_or_deploy(
+        &self,
+        batch: &[&Payload],
+        forwarded: bool,
+        deadline: Instant,
+        progress: &mut WriteProgress,
+    ) -> Vec<Attempt> {
         match &self.context.deployment {
             Some(deployment) => deployment.append(self, batch, forwarded, deadline, progress).await,
             None => self.append(batch, forwarded, deadline, progress).await,

@@ -58,7 +58,7 @@ impl Batch {
         &'a self,
         is_session: &'a dyn Fn(LeaseId) -> bool,
     ) -> impl Iterator<Item = (Revision, &'a Bytes)> {
-        let is_kept = move |image: &Image| !image.lease.is_some_and(is_session);
+        let is_kept = move |image: &Image| !image.lease().is_some_and(is_session);
         self.key_changes().filter_map(move |(key, change)| {
             let revision = change.at.revision;
             let next = self.unsaved_revisions.partition_point(|range| range.end <= revision.get());
@@ -76,7 +76,7 @@ impl Batch {
         mut rows: Option<&mut ChangedRows>,
     ) -> BatchEffect {
         let mut effect = BatchEffect { is_needed: self.is_head_needed, ..BatchEffect::default() };
-        let is_kept = |image: &&Image| !image.lease.is_some_and(is_session);
+        let is_kept = |image: &&Image| !image.lease().is_some_and(is_session);
         let mut last_needed = None;
         for (key, change) in self.key_changes() {
             let revision = change.at.revision;
@@ -91,7 +91,7 @@ impl Batch {
             effect.of_sessions.pop_if(|last| *last == revision);
             last_needed = Some(revision);
             effect.is_needed = true;
-            let bytes = |image: &Image| needed_bytes(key, image.value.len(), image.lease);
+            let bytes = |image: &Image| needed_bytes(key, image.value.len(), image.lifetime);
             effect.growth += new.map_or(0, bytes) - prev.map_or(0, bytes);
             if let Some(rows) = &mut rows {
                 rows.bytes += ROW_BYTES + 2 * key.len() + new.map_or(0, |new| new.value.len());
@@ -199,7 +199,7 @@ pub(crate) fn merge_changes(backup: &[u8], changes: &[Bytes]) -> Result<Bytes, F
         let image = Image::decode(key, row)?;
         // A change lacks the grants of sessions. The leader takes the session of a removed member
         // for a plain lease, so a change can have its keys, or its end.
-        if image.lease.is_some_and(|id| find(Table::Leases, &tables::lease_key(id)).is_none()) {
+        if image.lease().is_some_and(|id| find(Table::Leases, &tables::lease_key(id)).is_none()) {
             continue;
         }
         if let StoredValue::Large { .. } = image.value {

@@ -5,7 +5,7 @@ use super::row_bytes;
 use super::selection::SpareKind;
 use crate::error::Fault;
 use crate::mvcc::policy::PolicyRow;
-use crate::mvcc::records::{INLINE_BYTES_MAX, Image, MetaRow, TableRow};
+use crate::mvcc::records::{INLINE_BYTES_MAX, Image, Lifetime, MetaRow, TableRow};
 use crate::mvcc::view::View;
 use crate::types::{LeaseId, OpKind, TxnOp};
 
@@ -18,6 +18,8 @@ const DIGEST_BYTES: usize = 16;
 const LARGE_VALUE_BYTES: usize = 32;
 /// The row that attaches a key to its lease, without the key.
 const ATTACHMENT_BYTES: usize = 15;
+/// The row that indexes a key by its deadline, without the key.
+const DEADLINE_BYTES: usize = 23;
 
 /// What a transaction may do outside sessions, in any of its branches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,15 +34,19 @@ pub(crate) struct TxnReach {
 }
 
 /// What a key outside sessions adds to the needed bytes.
-pub(super) fn needed_bytes(key: &[u8], value_bytes: usize, lease: Option<LeaseId>) -> i64 {
-    if lease.is_none() && SpareKind::of(key).is_some() {
+pub(super) fn needed_bytes(key: &[u8], value_bytes: usize, lifetime: Lifetime) -> i64 {
+    if lifetime == Lifetime::Permanent && SpareKind::of(key).is_some() {
         return 0;
     }
     let value = match value_bytes {
         0..=INLINE_BYTES_MAX => value_bytes,
         _ => DIGEST_BYTES + LARGE_VALUE_BYTES + key.len() + value_bytes,
     };
-    let attachment = lease.map_or(0, |_| ATTACHMENT_BYTES + key.len());
+    let attachment = match lifetime {
+        Lifetime::Permanent => 0,
+        Lifetime::Lease(_) => ATTACHMENT_BYTES + key.len(),
+        Lifetime::Until(_) => DEADLINE_BYTES + key.len(),
+    };
     (IMAGE_BYTES + key.len() + value + attachment) as i64
 }
 
@@ -66,10 +72,10 @@ impl View {
         is_session: &dyn Fn(LeaseId) -> bool,
         reach: &mut TxnReach,
     ) -> Result<i64, Fault> {
-        let is_kept = |image: &&Image| !image.lease.is_some_and(is_session);
+        let is_kept = |image: &&Image| !image.lease().is_some_and(is_session);
         let bytes = |key: &[u8], image: &Option<Image>| {
             let kept = image.as_ref().filter(is_kept);
-            kept.map_or(0, |image| needed_bytes(key, image.value.len(), image.lease))
+            kept.map_or(0, |image| needed_bytes(key, image.value.len(), image.lifetime))
         };
         let mut growths = [0; 2];
         for (branch, growth) in [&txn.then, &txn.otherwise].into_iter().zip(&mut growths) {
@@ -78,11 +84,8 @@ impl View {
                     OpKind::Put(put) => {
                         let old = self.reader().image(&put.key)?;
                         *growth -= bytes(&put.key, &old);
-                        let lease = match &old {
-                            Some(old) if put.ignore_lease => old.lease,
-                            _ => put.lease,
-                        };
-                        if lease.is_some_and(is_session) {
+                        let lifetime = Lifetime::after(put, Lifetime::of(old.as_ref()));
+                        if lifetime.lease().is_some_and(is_session) {
                             reach.puts_in_session = true;
                             reach.deletes |= old.as_ref().filter(is_kept).is_some();
                             continue;
@@ -92,7 +95,7 @@ impl View {
                             _ => put.value.len(),
                         };
                         reach.puts = true;
-                        *growth += needed_bytes(&put.key, value_bytes, lease);
+                        *growth += needed_bytes(&put.key, value_bytes, lifetime);
                     }
                     OpKind::Delete(delete) => {
                         reach.deletes = true;

@@ -14,7 +14,7 @@ use super::head::Head;
 use super::policy::PolicyRow;
 use super::read::key_value;
 use super::records::{
-    Format, Image, KeyChange, LargeValue, LeaseRow, MetaRow, StoredValue, Table, TableRow,
+    Format, Image, KeyChange, LargeValue, LeaseRow, Lifetime, MetaRow, StoredValue, Table, TableRow,
 };
 use super::snapshot::{MAGIC, ROW_HEADER_BYTES, SnapshotRow, TRAILER, VERSION, write_row};
 use super::tables;
@@ -74,13 +74,13 @@ impl SortedRows {
         self.head.keys += 1;
         self.head.add(image.hash(key));
         self.add(Table::Latest, key, row);
-        if let Some(lease) = image.lease {
-            self.add(Table::Attachments, &tables::attachment_key(lease, key), &[]);
+        if let Some(row_key) = tables::attachment_key(image.lifetime, key) {
+            self.add(Table::Attachments, &row_key, &[]);
         }
     }
 
     fn add_lease(&mut self, key: &[u8], row: &[u8]) -> Result<(), Fault> {
-        self.head.add(LeaseRow::decode(key, row)?.hash(lease_in(Table::Leases, key)?));
+        self.head.add(LeaseRow::decode(key, row)?.hash(lease_in(key)?));
         self.add(Table::Leases, key, row);
         Ok(())
     }
@@ -120,9 +120,9 @@ fn row_bytes(key: &[u8], row: &[u8]) -> usize {
     ROW_HEADER_BYTES + key.len() + size_of::<u32>() + row.len()
 }
 
-/// The lease in the key of a row of `Table::Leases` or `Table::Attachments`.
-fn lease_in(table: Table, key: &[u8]) -> Result<LeaseId, Fault> {
-    tables::parse_attachment_key(key).map(|(lease, _)| lease).ok_or_else(|| table.corrupt(key))
+/// The lease in the key of a row of `Table::Leases`.
+fn lease_in(key: &[u8]) -> Result<LeaseId, Fault> {
+    tables::parse_lease_key(key).ok_or_else(|| Table::Leases.corrupt(key))
 }
 
 impl View {
@@ -149,17 +149,17 @@ impl View {
     ) -> Result<(RowSelection<'_>, Option<PolicyRow>), Fault> {
         let state = self.reader();
         let mut sizes = RowSizes::default();
-        'tables: for table in [Table::Latest, Table::Leases, Table::Attachments] {
+        'tables: for table in [Table::Latest, Table::Leases] {
             for row in state.tables.range(state.txn, table, Unbounded, Unbounded)? {
                 let (key, row) = row?;
                 let row = state.deferred.current(table, key, row);
                 let mut bytes = row_bytes(key, row);
                 if sizes.needed / COUNTED_LIMITS > options.bytes_max {
                     break 'tables;
-                } else if table != Table::Latest {
-                    match (options.is_session)(lease_in(table, key)?) {
+                } else if table == Table::Leases {
+                    match (options.is_session)(lease_in(key)?) {
                         true => sizes.of_sessions += bytes,
-                        false => sizes.needed += bytes,
+                        false => sizes.add_needed(AnchorUsage::LEASES.as_bytes(), bytes),
                     }
                     continue;
                 }
@@ -167,10 +167,15 @@ impl View {
                 self.visit_large_value(key, &image, &mut |at, value| {
                     bytes += row_bytes(at, value)
                 })?;
-                match image.lease {
-                    Some(lease) if (options.is_session)(lease) => sizes.of_sessions += bytes,
-                    Some(_) => sizes.add_needed(key, bytes),
-                    None => sizes.add_unleased(key, image.modified.revision, bytes),
+                if let Some(row_key) = tables::attachment_key(image.lifetime, key) {
+                    bytes += row_bytes(&row_key, &[]);
+                }
+                match image.lifetime {
+                    Lifetime::Lease(lease) if (options.is_session)(lease) => {
+                        sizes.of_sessions += bytes;
+                    }
+                    Lifetime::Lease(_) | Lifetime::Until(_) => sizes.add_needed(key, bytes),
+                    Lifetime::Permanent => sizes.add_permanent(key, image.modified.revision, bytes),
                 }
             }
         }
@@ -212,7 +217,7 @@ impl View {
             let (key, row) = row?;
             let row = state.deferred.current(Table::Latest, key, row);
             let image = Image::decode(key, row)?;
-            if image.lease.is_some_and(is_left_out) || selection.left_out.contains(key) {
+            if image.lease().is_some_and(is_left_out) || selection.left_out.contains(key) {
                 continue;
             }
             rows.add_key(key, &image, row);
@@ -222,7 +227,7 @@ impl View {
         }
         for row in state.tables.range(state.txn, Table::Leases, Unbounded, Unbounded)? {
             let (key, row) = row?;
-            if !is_left_out(lease_in(Table::Leases, key)?) {
+            if !is_left_out(lease_in(key)?) {
                 rows.add_lease(key, row)?;
             }
         }

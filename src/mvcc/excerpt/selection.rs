@@ -68,8 +68,8 @@ impl<'a> RowSizes<'a> {
         *self.by_prefix.entry(prefix_of(key)).or_default() += bytes;
     }
 
-    /// Adds a key that has no lease.
-    pub(super) fn add_unleased(&mut self, key: &'a [u8], written: Revision, bytes: usize) {
+    /// Adds a key that has neither a lease nor a deadline.
+    pub(super) fn add_permanent(&mut self, key: &'a [u8], written: Revision, bytes: usize) {
         let written = match SpareKind::of(key) {
             Some(SpareKind::Run) => Some(written),
             Some(SpareKind::Other) => None,
@@ -146,7 +146,7 @@ mod tests {
     fn select(bytes_max: usize) -> RowSelection<'static> {
         let mut sizes = RowSizes { of_sessions: 9, ..RowSizes::default() };
         for ((key, bytes), written) in KEYS.into_iter().zip(1..) {
-            sizes.add_unleased(key.as_bytes(), Revision::from(written), bytes);
+            sizes.add_permanent(key.as_bytes(), Revision::from(written), bytes);
         }
         sizes.select(bytes_max)
     }

@@ -40,7 +40,7 @@
 //! - In the cache, every indexed memtable is older than every small memtable. All memtables use the same hash seed, so
 //!   a lookup hashes its key only once.
 
-use super::records::{Image, LeaseRow, StoredValue};
+use super::records::{Image, LeaseRow, Lifetime, StoredValue};
 use super::tables::attachment_key;
 use super::versioned_map::{
     Range, ScanOrder, VersionedEntry, VersionedMap, pack_slot, unpack_slot,
@@ -48,7 +48,6 @@ use super::versioned_map::{
 use crate::api::Position;
 use crate::fault::{Mutant, mutant};
 use crate::tuning::tuning;
-use crate::types::LeaseId;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -58,6 +57,8 @@ use std::sync::atomic::{AtomicUsize, Ordering as Memory};
 
 /// The approximate memory that each memtable entry takes in addition to the bytes of its key and its values.
 const ENTRY_BYTES: usize = size_of::<VersionedEntry<MemtableChange>>() + 32;
+/// The same for a changed row of `lease_keys`.
+const ATTACHMENT_BYTES: usize = size_of::<VersionedEntry<bool>>() + 32;
 
 /// The changes that were applied since the last memtable was frozen.
 #[derive(Debug)]
@@ -67,7 +68,7 @@ pub(super) struct Memtable {
     pub(super) changes: VersionedMap<MemtableChange>,
     /// The granted and ended leases, by their row key in the table `lease`. `None` stands for a lease that has ended.
     pub(super) leases: VersionedMap<Option<LeaseRow>>,
-    /// Maps each changed (lease, key) pair, encoded as in the table `lease_keys`, to whether the key is now attached.
+    /// Maps the key of each changed row of the table `lease_keys` to whether the row now exists.
     pub(super) attachments: VersionedMap<bool>,
     bytes: AtomicUsize,
 }
@@ -151,21 +152,21 @@ impl Memtable {
         self.leases.put(Bytes::copy_from_slice(row_key), lease);
     }
 
-    /// Detaches a key from the lease `from` and attaches it to the lease `to`. `None` means no lease.
-    pub(super) fn move_key(&self, key: &[u8], from: Option<LeaseId>, to: Option<LeaseId>) {
+    /// Updates the table `lease_keys` for a key whose lifetime changes.
+    pub(super) fn move_key(&self, key: &[u8], from: Lifetime, to: Lifetime) {
         if from == to {
             return;
         }
-        if let Some(from) = from {
-            self.attach(attachment_key(from, key), false);
+        if let Some(row_key) = attachment_key(from, key) {
+            self.attach(row_key, false);
         }
-        if let Some(to) = to {
-            self.attach(attachment_key(to, key), true);
+        if let Some(row_key) = attachment_key(to, key) {
+            self.attach(row_key, true);
         }
     }
 
     fn attach(&self, row_key: Vec<u8>, is_attached: bool) {
-        self.add_bytes(ENTRY_BYTES + row_key.len());
+        self.add_bytes(ATTACHMENT_BYTES + row_key.len());
         self.attachments.put(row_key.into(), is_attached);
     }
 

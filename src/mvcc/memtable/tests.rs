@@ -13,7 +13,7 @@ fn change(revision: u64, value: Option<&[u8]>) -> MemtableChange {
         create_revision: at.revision,
         modified: at,
         version: 1,
-        lease: None,
+        lifetime: Lifetime::Permanent,
         sequence: 1,
         value: StoredValue::Inline(Bytes::copy_from_slice(value)),
     });

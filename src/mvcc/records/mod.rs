@@ -8,6 +8,7 @@
 //!
 //! Image      create_revision: u64 ++ modified: position ++ version: u64 ++ lease: u64 (0: none) ++ sequence: u8
 //!            ++ length: u32 ++ value if length ≤ 64, else its digest: u128, and the value is in `val` under `modified`
+//!            If the key has a deadline, that takes the place of the lease, and `sequence` has its highest bit set
 //! KeyChange  1 ++ key ++ Image ++ 1 ++ replaced: Image               a put of an existing key
 //!            1 ++ key ++ Image ++ 0 ++ deleted_at: Option<position>  a put of a new key, and its last delete if known
 //!            2 ++ key ++ sequence: u8 ++ replaced: Image             a delete
@@ -35,7 +36,7 @@ use crate::api::level::Level;
 use crate::codec::buffers::with_scratch;
 use crate::codec::layout::{Input, Layout, Malformed, layout, write_length};
 use crate::error::Fault;
-use crate::types::{LeaseId, Revision};
+use crate::types::{LeaseId, Moment, PutDeadline, PutOp, Revision};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -235,10 +236,61 @@ pub(super) struct Image {
     /// The position of the put.
     pub(super) modified: Position,
     pub(super) version: u64,
-    pub(super) lease: Option<LeaseId>,
+    pub(super) lifetime: Lifetime,
     /// The sequence number of the put in the chain of the key's changes, modulo [`SEQUENCE_COUNT`].
     pub(super) sequence: u8,
     pub(super) value: StoredValue,
+}
+
+/// What ends a key, apart from a delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lifetime {
+    Permanent,
+    Lease(LeaseId),
+    Until(Moment),
+}
+
+/// The bit in the encoded `sequence` of an [`Image`] that says that its key has a deadline.
+const HAS_DEADLINE: u8 = 0x80;
+
+impl Lifetime {
+    /// That of the key after `put`, if it had `before`.
+    pub(super) fn after(put: &PutOp, before: Self) -> Self {
+        match (put.lease, put.deadline) {
+            _ if put.ignore_lease => before,
+            (Some(lease), _) => Self::Lease(lease),
+            (None, Some(PutDeadline::At(deadline))) => Self::Until(deadline),
+            // Apply rejects durations. Only the leader's estimate of a write's size meets them.
+            (None, Some(PutDeadline::After(_))) => Self::Until(Moment::MAX),
+            (None, Some(PutDeadline::Keep)) if matches!(before, Self::Until(_)) => before,
+            (None, Some(PutDeadline::Keep) | None) => Self::Permanent,
+        }
+    }
+
+    /// A missing key counts as permanent: neither has a row in `lease_keys`.
+    pub(super) fn of(image: Option<&Image>) -> Self {
+        image.map_or(Self::Permanent, |image| image.lifetime)
+    }
+
+    pub(super) fn lease(self) -> Option<LeaseId> {
+        match self {
+            Self::Lease(lease) => Some(lease),
+            Self::Permanent | Self::Until(_) => None,
+        }
+    }
+}
+
+impl Image {
+    pub(super) fn lease(&self) -> Option<LeaseId> {
+        self.lifetime.lease()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Moment> {
+        match self.lifetime {
+            Lifetime::Until(deadline) => Some(deadline),
+            Lifetime::Permanent | Lifetime::Lease(_) => None,
+        }
+    }
 }
 
 /// The value of an [`Image`], or a reference to it.
@@ -282,8 +334,11 @@ impl Layout for Image {
         self.create_revision.write(out);
         self.modified.write(out);
         self.version.write(out);
-        self.lease.map_or(0, LeaseId::get).write(out);
-        self.sequence.write(out);
+        match self.lifetime {
+            Lifetime::Permanent => (0_u64, self.sequence).write(out),
+            Lifetime::Lease(lease) => (lease, self.sequence).write(out),
+            Lifetime::Until(deadline) => (deadline, self.sequence | HAS_DEADLINE).write(out),
+        }
         write_length(self.value.len(), out);
         match &self.value {
             StoredValue::Inline(value) => out.extend_from_slice(value),
@@ -292,12 +347,27 @@ impl Layout for Image {
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let create_revision = Revision::read(input)?;
+        let modified = Position::read(input)?;
+        let version = u64::read(input)?;
+        let (number, marked) = <(u64, u8)>::read(input)?;
+        let sequence = marked & !HAS_DEADLINE;
+        if sequence >= SEQUENCE_COUNT {
+            return Err(Malformed);
+        }
+        let lifetime = match number {
+            _ if marked != sequence => {
+                Lifetime::Until(Moment::from_millis(number).ok_or(Malformed)?)
+            }
+            0 => Lifetime::Permanent,
+            lease => Lifetime::Lease(lease.into()),
+        };
         Ok(Self {
-            create_revision: Revision::read(input)?,
-            modified: Position::read(input)?,
-            version: u64::read(input)?,
-            lease: Some(u64::read(input)?).filter(|lease| *lease != 0).map(LeaseId::from),
-            sequence: read_sequence(input)?,
+            create_revision,
+            modified,
+            version,
+            lifetime,
+            sequence,
             value: match u32::read(input)? {
                 length if length as usize <= INLINE_BYTES_MAX => {
                     StoredValue::Inline(input.take(length as usize)?)

@@ -14,7 +14,7 @@ fn image(value: &'static [u8]) -> Image {
         create_revision: Revision::from(1),
         modified: POSITION,
         version: 4,
-        lease: Some(LeaseId::from(7)),
+        lifetime: Lifetime::Lease(7.into()),
         sequence: 5,
         value: StoredValue::of(&Bytes::from_static(value)),
     }
@@ -53,9 +53,15 @@ fn the_checksum_is_crc32c() {
 #[test]
 fn the_encoding_of_the_stored_state_of_a_key_does_not_change() {
     golden(&image(b"vw"), IMAGE);
-    let plain = Image { lease: None, value: StoredValue::Inline(Bytes::new()), ..image(b"") };
+    let plain = Image {
+        lifetime: Lifetime::Permanent,
+        value: StoredValue::Inline(Bytes::new()),
+        ..image(b"")
+    };
     let golden_plain = [&IMAGE[..28], &[0; 8], &[5], &[0; 4]].concat();
     golden(&plain, &golden_plain);
+    let lifetime = Lifetime::Until(Moment::from_millis(7).unwrap());
+    golden(&Image { lifetime, ..image(b"vw") }, &[&IMAGE[..36], &[0x85], &IMAGE[37..]].concat());
 }
 
 #[test]

@@ -236,7 +236,7 @@ pub(super) fn cursor(range: impl Into<KeyRange>, from: u64) -> Cursor {
 
 /// Formats an entry as `key{created,modified,version}=value`, with `@lease` before the `=` if it has a lease.
 pub(super) fn show(kv: &KeyValue) -> String {
-    let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
+    let KeyValue { key, value, create_revision, mod_revision, version, lease, .. } = kv;
     let lease = lease.map(|lease| format!("@{lease}")).unwrap_or_default();
     let (key, value) = (key.escape_ascii(), value.escape_ascii());
     format!("{key}{{{create_revision},{mod_revision},{version}}}{lease}={value}")

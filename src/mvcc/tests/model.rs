@@ -14,14 +14,14 @@ use crate::mvcc::dedup::Outcome;
 use crate::mvcc::fuzz::tape::Tape;
 use crate::mvcc::{CommittedEntry, EntryBody, LeaseChange, View};
 use crate::types::{
-    Changes, Compare, Event, KeyValue, LeaseId, Op, OpKind, OpResult, Operand, Page, PutOp,
-    RangeOp, Relation, Revision, Shows, SortBy, TxnOp, TxnOutcome,
+    Changes, Compare, Event, KeyValue, LeaseId, Op, OpKind, OpResult, Operand, Page, PutDeadline,
+    PutOp, RangeOp, Relation, Revision, Shows, SortBy, TxnOp, TxnOutcome,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -173,6 +173,14 @@ impl Model {
                 });
                 Ok(Applied::Expired { leases: due, revision: Revision::from(self.revision()) })
             }
+            Command::ExpireKeys { time, keys_max } => {
+                let mut due = self.overdue(time.system_time());
+                due.truncate(*keys_max as usize);
+                let mut draft = self.draft();
+                due.iter().for_each(|key| draft.delete(key));
+                let Draft { keys, events, .. } = draft;
+                Ok(Applied::Acknowledged { revision: self.publish(keys, events) })
+            }
             Command::HistoryTick { .. } => {
                 self.history_ticks.push(self.revision());
                 let oldest = self
@@ -216,6 +224,14 @@ impl Model {
     fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
         let attached = self.now().values().filter(|kv| kv.lease == Some(id));
         attached.map(|kv| kv.key.clone()).collect()
+    }
+
+    /// The keys whose deadlines are at or before `time`, earliest first.
+    fn overdue(&self, time: SystemTime) -> Vec<Bytes> {
+        let is_due = |kv: &&KeyValue| kv.expires_at.is_some_and(|deadline| deadline <= time);
+        let mut due: Vec<_> = self.now().values().filter(is_due).collect();
+        due.sort_by_key(|kv| kv.expires_at);
+        due.into_iter().map(|kv| kv.key.clone()).collect()
     }
 
     fn end(&mut self, id: LeaseId) -> Revision {
@@ -367,6 +383,10 @@ impl Draft<'_> {
             mod_revision: revision,
             version: 1,
             lease: put.lease,
+            expires_at: match put.deadline {
+                Some(PutDeadline::At(moment)) => Some(moment.system_time()),
+                _ => None,
+            },
         };
         if let Some(old) = &old {
             kv.create_revision = old.create_revision;
@@ -376,6 +396,9 @@ impl Draft<'_> {
             }
             if put.ignore_lease {
                 kv.lease = old.lease;
+            }
+            if put.ignore_lease || put.deadline == Some(PutDeadline::Keep) {
+                kv.expires_at = old.expires_at;
             }
         }
         self.keys.insert(put.key.clone(), kv.clone());
@@ -525,6 +548,13 @@ impl Pair {
         let everything = txn([], [Op::range(..), Op::range(..).at(tape.revision())], []);
         let expected = self.model.draft().transaction(&everything);
         assert_eq!(view.query(&everything).unwrap(), expected, "{everything:?}");
+        let (range, time) = (tape.range(), tape.moment());
+        let overdue = self.model.overdue(time.system_time());
+        let read = txn([], [Op::range(range.clone())], []);
+        let expected = overdue.iter().any(|key| range.contains(key));
+        if check_txn(&read).is_ok() {
+            assert_eq!(view.sees_overdue(&read, time).unwrap(), expected, "{read:?} at {time:?}");
+        }
     }
 
     fn check_watch(&self, view: &View, tape: &mut Tape<'_>) {
@@ -581,8 +611,9 @@ proptest! {
         let mut tape = Tape::new(&bytes);
         let (lab, lazy, log) = (Lab::new(), Lazy::new(), Vec::new());
         let mut pair = Pair { lab, lazy, model: Model::new(), log };
-        // Only the newer level defers rows, and compacts in sweeps.
+        // Only the newer level defers rows, compacts in sweeps, and has deadlines.
         if !tape.once_in(3) {
+            tape.has_deadlines = true;
             pair.batch(&[Command::RaiseLevel { level: Level::DEFERRED_WRITES }.into()]);
         }
         while !tape.is_empty() {

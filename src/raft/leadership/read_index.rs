@@ -17,8 +17,10 @@ use crate::mvcc::LogPosition;
 use crate::raft::calls;
 use crate::raft::config::Timing;
 use crate::raft::format::position;
+use crate::raft::group_clock::GroupClock;
 use crate::raft::leadership::tracker::LeaderTracker;
 use crate::raft::state::state_machine::Raft;
+use crate::types::Moment;
 use futures::future::BoxFuture;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -28,7 +30,15 @@ use tokio::sync::{mpsc, oneshot};
 /// The maximum number of reads that one ReadIndex round serves.
 const ROUND_READS_MAX: usize = 4096;
 
-type ReadIndexReply = oneshot::Sender<Result<LogPosition, Error>>;
+/// The result of a ReadIndex round.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConfirmedRead {
+    pub(crate) position: LogPosition,
+    /// The group's time during the round, once the leader [tells it to reads](GroupClock::now_for_reads).
+    pub(crate) time: Option<Moment>,
+}
+
+type ReadIndexReply = oneshot::Sender<Result<ConfirmedRead, Error>>;
 
 /// Queues reads for the next ReadIndex round.
 #[derive(Clone, Debug)]
@@ -51,6 +61,11 @@ impl ReadIndexQueue {
     /// # Cancel safety
     /// If the future is dropped, the round continues for the other reads.
     pub(crate) async fn confirm(&self) -> Result<LogPosition, Error> {
+        Ok(self.confirm_read().await?.position)
+    }
+
+    /// Like [`Self::confirm`], with the group's time.
+    pub(crate) async fn confirm_read(&self) -> Result<ConfirmedRead, Error> {
         let (answer, position) = oneshot::channel();
         let closed = || Error::from(Reason::Closed);
         self.waiting.send(answer).map_err(|_| closed())?;
@@ -82,29 +97,30 @@ pub(crate) struct ReadIndexContext {
     pub(crate) timing: Timing,
     pub(crate) leader: Arc<LeaderTracker>,
     pub(crate) raft: Raft,
+    pub(crate) clock: Arc<GroupClock>,
     /// Returns the error to report once openraft has stopped.
     pub(crate) stopped: Box<dyn Fn() -> Error + Send + Sync>,
 }
 
 impl ReadIndexContext {
-    async fn run(&self) -> Result<LogPosition, Error> {
+    async fn run(&self) -> Result<ConfirmedRead, Error> {
         let leadership = self.leader.current();
         if leadership.is_me {
-            return self.confirm().await;
+            let position = self.confirm().await?;
+            return Ok(ConfirmedRead { position, time: self.clock.now_for_reads(position.term) });
         }
         let Some(leader) = self.leader.client(&leadership) else {
             return Err(Reason::NoLeader.into());
         };
         let call = Call { request: Request::ReadIndex, timeout: self.timing.patience() };
         let answer = leader.call_until(call, self.leader.wait_until_replaced(&leadership)).await;
-        match answer.map_err(|error| self.leader.convert_leader_error(error))? {
-            Response::ReadIndex(index) => Ok(LogPosition {
-                term: leadership.term,
-                node: leadership.leader.unwrap_or(0),
-                index,
-            }),
-            _ => Err(Reason::Malformed { what: "answer of the leader".to_owned() }.into()),
-        }
+        let (index, time) = match answer.map_err(|error| self.leader.convert_leader_error(error))? {
+            Response::ReadIndex(index) => (index, None),
+            Response::TimedReadIndex(index, time) => (index, Some(time)),
+            _ => return Err(Reason::Malformed { what: "answer of the leader".to_owned() }.into()),
+        };
+        let node = leadership.leader.unwrap_or(0);
+        Ok(ConfirmedRead { position: LogPosition { term: leadership.term, node, index }, time })
     }
 
     /// Confirms with a quorum that this member leads. Returns the position up to which the log is committed, which is

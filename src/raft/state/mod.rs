@@ -73,7 +73,7 @@ use crate::mvcc::{
 };
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::Timeline;
-use crate::types::Revision;
+use crate::types::{Moment, Revision};
 use crate::util::backoff::random;
 use crate::util::poison::IgnorePoison;
 use arc_swap::ArcSwapOption;
@@ -178,6 +178,8 @@ pub(crate) struct State {
     #[cfg(test)]
     pub(crate) pretended: Mutex<Option<lmdb::DiskSpace>>,
     progress: watch::Sender<StateProgress>,
+    /// Signals a change of [`Self::next_deadline`], which is far rarer than one of `progress`.
+    next_deadline_changed: watch::Sender<()>,
     pub(crate) watches: Arc<WatchRegistry>,
     pub(crate) lessor: Lessor,
     pub(crate) journal: journal::Journal,
@@ -237,6 +239,7 @@ impl State {
         let applier = Applier::new(core);
         Ok(Arc::new(Self {
             unsaved: unsaved::UnsavedChanges::new(&version),
+            next_deadline_changed: watch::Sender::new(()),
             version: ArcSwapOption::from_pointee(version),
             generations,
             is_copying: watch::Sender::new(false),
@@ -433,6 +436,15 @@ impl State {
         self.progress.subscribe()
     }
 
+    /// A moment before which no key expires. `None` if no key has a deadline.
+    pub(crate) fn next_deadline(&self) -> Option<Moment> {
+        self.version.load().as_ref()?.next_deadline()
+    }
+
+    pub(crate) fn next_deadline_changes(&self) -> watch::Receiver<()> {
+        self.next_deadline_changed.subscribe()
+    }
+
     /// Subscribes to the first fault that openraft does not report itself, such as a damaged row.
     pub(crate) fn fault(&self) -> watch::Receiver<Option<Error>> {
         self.fault.subscribe()
@@ -479,7 +491,10 @@ impl State {
         }
         failpoint(Failpoint::StateBeforePublish);
         // After the shutdown the version stays `None`.
-        self.version.rcu(|now| now.as_ref().map(|_| Arc::clone(&version)));
+        let before = self.version.rcu(|now| now.as_ref().map(|_| Arc::clone(&version)));
+        if before.is_some_and(|before| before.next_deadline() != version.next_deadline()) {
+            self.next_deadline_changed.send_replace(());
+        }
         self.tell(progress);
     }
 

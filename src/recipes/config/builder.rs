@@ -302,5 +302,5 @@ where
         }
     });
     local.admit().await?;
-    Ok(Config { local, rules, history, metrics, default })
+    Ok(Config { local, rules, history, metrics, default, expiry: None })
 }

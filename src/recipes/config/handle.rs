@@ -3,9 +3,9 @@
 use super::history::ValueHistory;
 use super::local::{ConfigMetrics, LocalValue, ValueOrigin};
 use super::rules::ValueRules;
-use crate::client::{Client, Codec, Edit, KeyTurn};
+use crate::client::{Client, Codec, Edit, KeyTurn, PutIf};
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::types::{Compare, KeyValue, Revision};
+use crate::types::{Compare, Expiry, KeyValue, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
@@ -50,6 +50,8 @@ pub struct Config<T> {
     pub(super) history: Arc<ValueHistory>,
     pub(super) metrics: ConfigMetrics,
     pub(super) default: Arc<T>,
+    /// What [`Self::with_expiry`] has set.
+    pub(super) expiry: Option<Expiry>,
 }
 
 /// An entry in the history of a configuration's valid values. [`Config::history`] has an example.
@@ -71,6 +73,7 @@ impl<T> Clone for Config<T> {
             history,
             metrics: self.metrics.clone(),
             default: self.default.clone(),
+            expiry: self.expiry,
         }
     }
 }
@@ -250,7 +253,8 @@ impl<T> Config<T> {
     ///
     /// - [`NotInHistory`](Reason::NotInHistory) if the history has no value of this revision;
     /// - [`ValueRefused`](Reason::ValueRefused) if the value fails the check of this process, and
-    ///   [`WrongType`](Reason::WrongType) if it does not decode. Another release may have accepted it.
+    ///   [`WrongType`](Reason::WrongType) if it does not decode. Another release may have accepted it;
+    /// - [`KeyExpires`](Reason::KeyExpires) as for [`set`](Self::set).
     ///
     /// [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor lacks it.
     ///
@@ -265,9 +269,21 @@ impl<T> Config<T> {
         };
         let stored = stored.ok_or(Reason::NotInHistory { revision })?;
         let value = self.rules.decode_good(&stored)?;
-        let old = self.local.client.get(&self.rules.key).await?;
-        let written = self.local.client.with_reserve().put(&self.rules.key, stored.clone()).await?;
-        self.finish_write(old, written, &stored, value).await
+        self.overwrite(stored, value).await
+    }
+
+    /// Stores these bytes of `value`, whatever the key has.
+    async fn overwrite(&self, stored: Bytes, value: T) -> Result<Revision> {
+        let client = self.local.client.with_reserve();
+        client.sender().await_first_group(None).await?;
+        let mut writer = ConditionalWriter::new(&client, &self.rules.key);
+        loop {
+            let (old, _) = writer.read().await?;
+            let expiry = self.expiry_over(old.as_ref())?;
+            if let Some(written) = writer.write(old.as_ref(), stored.clone(), expiry).await? {
+                return self.finish_write(old, written, &stored, value).await;
+            }
+        }
     }
 
     /// Puts a write of this process into effect, and into the history at once. If this process is a
@@ -324,6 +340,39 @@ impl<T> Config<T> {
     }
 }
 
+/// # Temporary values
+impl<T> Config<T> {
+    /// Returns a handle whose writes give the value this expiry. When the value expires, its key is
+    /// deleted, and the default is in force again.
+    ///
+    /// ```
+    /// # async fn f(limit: quorate::recipes::Config<u32>) -> quorate::Result<()> {
+    /// use quorate::Expiry;
+    ///
+    /// limit.with_expiry(std::time::Duration::from_secs(3600)).set(&5000).await?;
+    /// limit.with_expiry(Expiry::Keep).set(&4000).await?; // it ends at the same moment
+    /// limit.with_expiry(Expiry::Never).set(&3000).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Without it, [`update`](Self::update) keeps the deadline of the stored value. The calls that
+    /// store a whole value fail with [`KeyExpires`](Reason::KeyExpires) if the stored one expires,
+    /// because either choice could be wrong. If the key is not set, `Keep` means `Never`.
+    #[must_use]
+    pub fn with_expiry(&self, expiry: impl Into<Expiry>) -> Self {
+        Self { expiry: Some(expiry.into()), ..self.clone() }
+    }
+
+    /// The expiry of a whole value that replaces `old`.
+    fn expiry_over(&self, old: Option<&KeyValue>) -> Result<Expiry> {
+        match self.expiry {
+            Some(expiry) => Ok(expiry),
+            None if old.is_some_and(expires) => Err(Reason::KeyExpires.into()),
+            None => Ok(Expiry::Never),
+        }
+    }
+}
+
 impl<T: Serialize> Config<T> {
     /// Stores the value, and returns the write's revision. [`get`](Self::get) then has the value, or
     /// a newer one. Other processes see it a moment later.
@@ -331,14 +380,15 @@ impl<T: Serialize> Config<T> {
     /// This is [an edit](crate::_docs::maps#what-an-edit-keeps): it stores each field of `T`, and
     /// keeps the stored data that `T` does not know. [`replace`](Self::replace) drops that data.
     /// If the same bytes are stored already, it returns their revision. It writes them again only
-    /// if the key has a lease, or if an [anchor](crate::_docs::anchor) cannot confirm that it has them.
+    /// if the expiry changes, or if an [anchor](crate::_docs::anchor) cannot confirm that it has them.
     ///
     /// # Errors
     ///
     /// [`WrongType`](Reason::WrongType) if the JSON form of the value could not be decoded, as with an infinite
     /// number, or if unknown data cannot be kept; [`ValueRefused`](Reason::ValueRefused) if the value
     /// fails the check; [`DeadlinePassed`](Reason::DeadlinePassed) if other writes of the key
-    /// outlast the timeout of the client. Nothing is stored then.
+    /// outlast the timeout of the client; [`KeyExpires`](Reason::KeyExpires) if the stored value
+    /// expires, unless the handle is from [`with_expiry`](Self::with_expiry). Nothing is stored then.
     /// [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor lacks it.
     ///
     /// # Cancel safety
@@ -366,13 +416,14 @@ impl<T: Serialize> Config<T> {
             let (old, _) = writer.read().await?;
             let stored = self.rules.encode_over(value, old.as_ref().map(|kv| &kv.value[..]))?;
             let seen = revision_of(old.as_ref());
-            if old.as_ref().is_some_and(|kv| kv.value == stored && kv.lease.is_none()) {
+            let expiry = self.expiry_over(old.as_ref())?;
+            if old.as_ref().is_some_and(|kv| is_stored(kv, &stored, expiry)) {
                 writer.turn.end();
                 if self.is_saved(seen).await? {
                     return self.finish_write(old, seen, &stored, decoded).await;
                 }
             }
-            if let Some(written) = writer.write(seen, stored.clone()).await? {
+            if let Some(written) = writer.write(old.as_ref(), stored.clone(), expiry).await? {
                 return self.finish_write(old, written, &stored, decoded).await;
             }
         }
@@ -389,10 +440,11 @@ impl<T: Serialize> Config<T> {
     /// `edit` gets the stored value, or the default if the key is not set. It runs again after a
     /// conflict. If it changes nothing, and the stored value has all fields of `T`, nothing is
     /// written. So an update of a key that is not set stores the whole value, even the default.
+    /// A value that expires keeps its deadline.
     ///
     /// # Errors
     ///
-    /// Those of [`set`](Self::set). `WrongType` or `ValueRefused` also if the stored value is
+    /// Those of [`set`](Self::set), except `KeyExpires`. `WrongType` or `ValueRefused` also if the stored value is
     /// refused: overwrite it with [`replace`](Self::replace).
     ///
     /// # Cancel safety
@@ -413,7 +465,8 @@ impl<T: Serialize> Config<T> {
             let begun = before.as_ref().map(|before| Edit::of_read(Codec::Json, before, &value));
             edit(&mut value);
             let stored = self.rules.encode_edit(&value, begun.as_ref())?;
-            if before.as_ref() == Some(&stored) {
+            let expiry = self.expiry.unwrap_or(Expiry::Keep);
+            if old.as_ref().is_some_and(|kv| is_stored(kv, &stored, expiry)) {
                 writer.turn.end();
                 if client.is_read_saved(read_at, client.sender().timeout()).await? {
                     return Ok(value);
@@ -422,7 +475,7 @@ impl<T: Serialize> Config<T> {
                 continue;
             }
             let decoded = self.rules.decode_good(&stored)?;
-            if let Some(written) = writer.write(revision_of(old.as_ref()), stored.clone()).await? {
+            if let Some(written) = writer.write(old.as_ref(), stored.clone(), expiry).await? {
                 return self.finish_write(old, written, &stored, decoded).await.map(|_| value);
             }
         }
@@ -439,9 +492,7 @@ impl<T: Serialize> Config<T> {
     /// If the future is dropped, the write may still happen.
     pub async fn replace(&self, value: &T) -> Result<Revision> {
         let (stored, decoded) = self.rules.to_stored(value)?;
-        let old = self.local.client.get(&self.rules.key).await?;
-        let written = self.local.client.with_reserve().put(&self.rules.key, stored.clone()).await?;
-        self.finish_write(old, written, &stored, decoded).await
+        self.overwrite(stored, decoded).await
     }
 
     /// Stores `value` like [`set`](Self::set), if the stored bytes have not changed since the write
@@ -456,7 +507,7 @@ impl<T: Serialize> Config<T> {
     /// decode, or fails the check. For the stored value a retry cannot succeed: `current` returns the revision of the
     /// last known good value, not that of the key's last write. Overwrite the stored value with
     /// [`replace`](Self::replace). [`NotSaved`](Reason::NotSaved) if the value is in force, but the group's anchor
-    /// lacks it.
+    /// lacks it. [`KeyExpires`](Reason::KeyExpires) as for `set`.
     ///
     /// # Cancel safety
     ///
@@ -491,8 +542,9 @@ impl<T: Serialize> Config<T> {
             }
             let stored = self.rules.encode_over(value, old.as_ref().map(|kv| &kv.value[..]))?;
             // If this fails, the other write may have stored the same bytes, so read again.
+            let expiry = self.expiry_over(old.as_ref())?;
             if let Some(written) =
-                client.with_reserve().update_if(key, seen, stored.clone()).await?
+                put_over(&client.with_reserve(), key, old.as_ref(), stored.clone(), expiry).await?
             {
                 return self.finish_write(old, written, &stored, decoded).await.map(|_| true);
             }
@@ -519,10 +571,15 @@ impl<'a> ConditionalWriter<'a> {
         self.turn.during(self.client.get(self.key).with_revision()).await
     }
 
-    /// Returns `None` if the key was written after `seen`, and there is time for another attempt.
-    async fn write(&mut self, seen: Revision, stored: Bytes) -> Result<Option<Revision>> {
-        let write = self.client.update_if(self.key, seen, stored).into_future();
-        let is_unchanged = [Compare::mod_revision(self.key).equals(seen)];
+    /// Returns `None` if the key is no longer `old`, and there is time for another attempt.
+    async fn write(
+        &mut self,
+        old: Option<&KeyValue>,
+        stored: Bytes,
+        expiry: Expiry,
+    ) -> Result<Option<Revision>> {
+        let write = put_over(self.client, self.key, old, stored, expiry).into_future();
+        let is_unchanged = [Compare::mod_revision(self.key).equals(revision_of(old))];
         if let Some(written) = self.turn.during_write(&is_unchanged, write).await? {
             self.turn.end();
             return Ok(Some(written));
@@ -539,6 +596,30 @@ impl<'a> ConditionalWriter<'a> {
         self.turn.pause(pause).await;
         Ok(())
     }
+}
+
+/// The request that writes `stored` if the key still is `old`.
+fn put_over<'a>(
+    client: &'a Client,
+    key: &str,
+    old: Option<&KeyValue>,
+    stored: Bytes,
+    expiry: Expiry,
+) -> PutIf<'a> {
+    let put = client.update_if(key, revision_of(old), stored);
+    // A missing key has nothing to keep.
+    if old.is_none() && expiry == Expiry::Keep { put } else { put.expiry(expiry) }
+}
+
+/// A value that 0.2 has stored with a time to live has a lease.
+fn expires(entry: &KeyValue) -> bool {
+    entry.expires_at.is_some() || entry.lease.is_some()
+}
+
+/// Whether a write of `stored` with `expiry` would change nothing.
+fn is_stored(entry: &KeyValue, stored: &[u8], expiry: Expiry) -> bool {
+    entry.value == stored
+        && (expiry == Expiry::Keep || (expiry == Expiry::Never && !expires(entry)))
 }
 
 fn revision_of(entry: Option<&KeyValue>) -> Revision {

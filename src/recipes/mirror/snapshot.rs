@@ -5,7 +5,7 @@
 
 use crate::client::MapEntry;
 use crate::error::{Error, Result};
-use crate::types::Revision;
+use crate::types::{Moment, Revision};
 use immutable_chunkmap::map::NodeRef;
 use serde::{Serialize, Serializer};
 use std::borrow::Borrow;
@@ -33,11 +33,12 @@ pub(super) struct MirroredValue<T> {
     /// `None` if the value is no `T`. A `Result` would make each entry of the mirror larger.
     pub(super) value: Option<Arc<T>>,
     pub(super) revision: Revision,
+    pub(super) deadline: Option<Moment>,
 }
 
 impl<T> Clone for MirroredValue<T> {
     fn clone(&self) -> Self {
-        Self { value: self.value.clone(), revision: self.revision }
+        Self { value: self.value.clone(), ..*self }
     }
 }
 
@@ -98,7 +99,8 @@ impl<T> Snapshot<T> {
     pub fn entry(&self, key: &str) -> Result<Option<MapEntry<Arc<T>>>> {
         let Some(stored) = self.entries.get(key) else { return Ok(None) };
         let value = Arc::clone(self.value_of(key, stored)?);
-        Ok(Some(MapEntry { key: key.to_owned(), value, revision: stored.revision }))
+        let expires_at = stored.deadline.map(Moment::system_time);
+        Ok(Some(MapEntry { key: key.to_owned(), value, revision: stored.revision, expires_at }))
     }
 
     /// Whether the key exists, also with a value that is no `T`.

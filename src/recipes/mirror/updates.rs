@@ -7,7 +7,7 @@ use super::snapshot::{MirroredValue, SharedKey, Snapshot};
 use crate::client::Map;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::recipes::support::range_watch::{RangeUpdate, RangeWatch};
-use crate::types::{Changes, Event, KeyValue, Revision};
+use crate::types::{Changes, Event, KeyValue, Moment, Revision};
 use crate::util::poison::IgnorePoison;
 use futures::future::join;
 use futures::stream::BoxStream;
@@ -194,7 +194,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> MirrorWriter<T> {
                 None
             }
         };
-        let value = MirroredValue { value, revision: kv.mod_revision };
+        let deadline = kv.expires_at.map(Moment::of);
+        let value = MirroredValue { value, revision: kv.mod_revision, deadline };
         // An existing entry keeps its key, which the indexes share.
         match snapshot.entries.get_mut_cow(key.as_str()) {
             Some(stored) => *stored = value,

@@ -382,6 +382,7 @@ impl Fake {
             | Request::Load
             | Request::RevisionMarks
             | Request::Saves(_)
+            | Request::GroupTime
             | Request::Auth(_)
             | Request::Introduce(_)
             | Request::Backup { .. }
@@ -457,6 +458,8 @@ fn describe(request: &Request) -> (Kind, usize) {
 impl World {
     /// Applies a proposal, or returns the stored answer to a repeated request. Stored answers are never dropped.
     fn propose(&mut self, proposal: &EncodedProposal) -> Result<Applied, Reason> {
+        // The fake has no wall clock. It refuses deadlines, as a group below their level does.
+        let proposal = proposal.without_deadlines()?;
         let (origin, command) = (proposal.origin(), proposal.command().unwrap());
         let Some(origin) = origin else { return self.apply(command) };
         if origin.client <= self.forgotten {
@@ -593,6 +596,7 @@ impl World {
             mod_revision: now,
             version: old.map_or(1, |kv| kv.version + 1),
             lease: if put.ignore_lease { old.and_then(|kv| kv.lease) } else { put.lease },
+            expires_at: None,
         };
         self.keys.insert(put.key.clone(), kv.clone());
         events.push(Event::Put { kv, prev: prev.clone() });

@@ -10,8 +10,8 @@ use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::mvcc;
 use crate::types::{
-    Changes, Compare, Consistency, Event, KeyRange, KeyValue, LeaseId, LeaseStatus, Member, NodeId,
-    Op, OpResult, Page, Revision, Status, TxnOp, TxnOutcome,
+    Changes, Compare, Consistency, Event, KeyRange, KeyValue, LeaseId, LeaseStatus, Member, Moment,
+    NodeId, Op, OpResult, Page, Revision, Status, TxnOp, TxnOutcome,
 };
 use crate::wire;
 use crate::{member, raft};
@@ -184,6 +184,9 @@ fn each_command() -> Vec<Proposal> {
         Op::delete("x".."z").prev(),
         Op::range(KeyRange::all()).limit(3),
         Op::txn([], [Op::get("deep")], []),
+        Op::put("l", "v").ttl(Duration::from_secs(9)),
+        Op::put("m", "v").expiry(Moment::MAX.system_time()),
+        Op::put("n", "v").keep_deadline(),
     ];
     let txn = TxnOp { when: when.into(), then: then.into(), otherwise: vec![Op::get("k")] };
     let origin =
@@ -207,6 +210,7 @@ fn each_command() -> Vec<Proposal> {
             deadlines: vec![(lease, Some(Duration::from_secs(9))), (LeaseId::from(8), None)],
         })
         .into(),
+        Command::ExpireKeys { time: Moment::MAX, keys_max: 3 }.into(),
     ]
 }
 
@@ -309,13 +313,16 @@ fn key_value() -> KeyValue {
         mod_revision: Revision::from(3),
         version: 2,
         lease: Some(LeaseId::from(7)),
+        expires_at: None,
     }
 }
 
 fn outcome() -> TxnOutcome {
     let kv = key_value();
     let revision = Revision::from(3);
-    let page = Page::new(vec![kv.clone()], true, 9, revision);
+    let expires_at = Some(Moment::MAX.system_time());
+    let expiring = KeyValue { lease: None, expires_at, ..kv.clone() };
+    let page = Page::new(vec![kv.clone(), expiring], true, 9, revision);
     let nested = TxnOutcome { succeeded: false, revision, results: vec![OpResult::Get(None)] };
     let results = vec![
         OpResult::Put { prev: Some(kv.clone()) },
@@ -394,6 +401,7 @@ fn responses() -> Seeds {
             Ok(Response::Leases { leases: vec![Some(status), None], revision: Revision::from(7) }),
         ),
         ("read-index", Ok(Response::ReadIndex(u64::MAX))),
+        ("timed-read-index", Ok(Response::TimedReadIndex(9, Moment::MAX))),
         ("status", Ok(Response::Status(Arc::new(node)))),
         ("founding", Ok(Response::Bootstrap("answer".into()))),
         ("join", Ok(Response::Join { node: NodeId::from(1030), bootstrap: "record".into() })),

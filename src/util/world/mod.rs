@@ -33,13 +33,22 @@ pub(crate) fn system_time() -> std::time::SystemTime {
     std::time::SystemTime::now()
 }
 
-/// The time that a test group has let its expiring keys skip.
+/// The time that a test group has let its plain leases skip.
 pub(crate) fn skipped_time() -> std::time::Duration {
     #[cfg(feature = "testing")]
     if let Some(world) = network::entered() {
         return world.skipped_time();
     }
     std::time::Duration::ZERO
+}
+
+/// How often a test group has set the wall clocks of all its processes.
+pub(crate) fn clock_settings() -> u64 {
+    #[cfg(feature = "testing")]
+    if let Some(world) = network::entered() {
+        return world.clock_settings();
+    }
+    0
 }
 
 /// Whether the calling code is part of a test group. Its members never lose power, and so do not sync their files.

@@ -28,9 +28,13 @@ pub trait World: Send + Sync + std::fmt::Debug + 'static {
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Port>>;
     /// The wall clock of the process that is running now.
     fn system_time(&self) -> std::time::SystemTime;
-    /// The time that has passed only for expiring keys.
+    /// The time that has passed only for plain leases.
     fn skipped_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO
+    }
+    /// How often a test has set the wall clocks of all processes.
+    fn clock_settings(&self) -> u64 {
+        0
     }
 }
 

@@ -367,7 +367,15 @@ mod tests {
             let (key, value) = (Bytes::from_static(b"k"), vec![0; length].into());
             let (revision, lease) = (Revision::from(2), None);
             let (create_revision, mod_revision) = (revision, revision);
-            let kv = KeyValue { key, value, create_revision, mod_revision, version: 1, lease };
+            let kv = KeyValue {
+                key,
+                value,
+                create_revision,
+                mod_revision,
+                version: 1,
+                lease,
+                expires_at: None,
+            };
             let results = vec![OpResult::Get(Some(kv))];
             Ok(TxnOutcome { succeeded: true, revision, results })
         });

@@ -22,6 +22,7 @@
 //! - Dropping the [`LazyConnection`] ends its tasks and closes its sockets. The tasks hold no reference to it.
 
 use crate::api::auth::{AuthRequest, LoginRequest};
+use crate::api::level::Level;
 use crate::api::{self, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
@@ -82,6 +83,8 @@ pub(super) struct LazyConnection {
 #[derive(Clone)]
 pub(super) struct OpenChannel {
     pub(super) channel: Channel,
+    /// The highest format level that both sides support.
+    pub(super) level: Level,
     received: ReceiveCounter,
     generation: u64,
     state: Arc<watch::Sender<State>>,
@@ -121,7 +124,7 @@ struct State {
 enum Phase {
     Idle,
     Connecting,
-    Up(Channel, ReceiveCounter),
+    Up(Channel, Level, ReceiveCounter),
     Down { error: Error, until: Instant },
 }
 
@@ -144,9 +147,10 @@ impl LazyConnection {
             let settled = state.wait_for(|state| !matches!(state.phase, Phase::Connecting)).await;
             let settled = settled.map_err(|_| Error::from(Reason::Closed))?;
             match &settled.phase {
-                Phase::Up(channel, received) => {
+                Phase::Up(channel, level, received) => {
                     return Ok(OpenChannel {
                         channel: channel.clone(),
+                        level: *level,
                         received: received.clone(),
                         generation: settled.generation,
                         state: Arc::clone(&self.state),
@@ -161,7 +165,7 @@ impl LazyConnection {
 
     /// [`OpenChannel::received`] of the open connection, if any.
     pub(super) fn received(&self) -> Option<u64> {
-        let Phase::Up(_, received) = &self.state.borrow().phase else { return None };
+        let Phase::Up(_, _, received) = &self.state.borrow().phase else { return None };
         Some(received.count())
     }
 
@@ -264,8 +268,8 @@ fn back_off(failures: u32) -> Duration {
 
 /// The task of one connection: connects, and then sends requests and receives answers until the connection ends.
 async fn run(server: Arc<RemoteServer>, attempt: Attempt) {
-    let connection = match connect(&server).await {
-        Ok(connection) => connection,
+    let (connection, level) = match connect(&server).await {
+        Ok(connected) => connected,
         Err(error) => return attempt.failed(error),
     };
     let (goodbye, mut drained) = oneshot::channel();
@@ -290,7 +294,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt) {
             return attempt.failed(error);
         }
     }
-    attempt.set(Phase::Up(client, received));
+    attempt.set(Phase::Up(client, level, received));
     let mut goodbye = None;
     let ended = select_biased! {
         ended = dispatch.as_mut().fuse() => Some(ended),
@@ -344,7 +348,7 @@ fn send_login<'a>(
 }
 
 /// Connects to the server and makes the handshake.
-fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<Connection<Socket>, Error>> {
+fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<(Connection<Socket>, Level), Error>> {
     Box::pin(async move {
         let group = server.group.get().copied().unwrap_or(server.caller.group);
         let caller = Endpoint { group, ..server.caller };
@@ -354,6 +358,6 @@ fn connect(server: &RemoteServer) -> BoxFuture<'_, Result<Connection<Socket>, Er
         }
         let limits = FrameLimits { payload_max: RPC_RESPONSE_BYTES_MAX, crc_required: false };
         let timeouts = ConnectionTimeouts { stall: STALL, idle: CLIENT_IDLE };
-        Ok(Connection::new(socket, limits, timeouts))
+        Ok((Connection::new(socket, limits, timeouts), callee.levels.highest))
     })
 }

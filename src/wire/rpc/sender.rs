@@ -2,7 +2,7 @@
 
 use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
 use super::sharing::Sharing;
-use crate::api::{Call, PushSink, Request, Response};
+use crate::api::{Call, PushSink, ReducedCall, Request, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::types::limits::CALL_TIMEOUT_MAX;
@@ -139,6 +139,10 @@ impl CallSender {
                     Err(Reason::DeadlinePassed { .. }) => return Err(self.timed_out()),
                     Err(reason) => return Err(reason.into()),
                 };
+                let reduced = ReducedCall::of(&call.request, open.level);
+                if let Some(reduced) = &reduced {
+                    payload = encode(&reduced.request)?;
+                }
                 let method = call.request.method();
                 let left = deadline.saturating_duration_since(Instant::now());
                 put_timeout(&mut payload, left);
@@ -173,7 +177,10 @@ impl CallSender {
                             open.retire();
                             continue;
                         }
-                        answer => {
+                        mut answer => {
+                            if let (Some(reduced), Ok(response)) = (reduced, &mut answer) {
+                                reduced.complete(response);
+                            }
                             match &answer {
                                 Err(error) if error.is_retryable() => placed.refused(),
                                 Ok(Response::Load(load)) if !load.is_ready => placed.refused(),

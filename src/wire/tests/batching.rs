@@ -30,6 +30,7 @@ impl Echo {
             mod_revision: 1.into(),
             version: 1,
             lease: None,
+            expires_at: None,
         };
         let results = vec![OpResult::Get(Some(kv))];
         Ok(TxnOutcome { succeeded: true, revision: 5.into(), results })

@@ -94,6 +94,8 @@ struct Inner {
     clients_connect: Moment,
     /// How long a connection takes to open, besides the latency.
     opening: Option<Delay>,
+    /// A host whose wall clock has jumped, and by how many seconds.
+    jumped: Option<(HostId, i64)>,
     counts: Counts,
     trace: u64,
 }
@@ -216,6 +218,11 @@ impl Net {
         self.inner().counts
     }
 
+    /// Moves the wall clock of one host by so many seconds from the right time. `None` sets it right.
+    pub fn set_jump(&self, jumped: Option<(HostId, i64)>) {
+        self.inner().jumped = jumped;
+    }
+
     pub fn set_weather(&self, weather: Weather) {
         self.inner().weather = weather;
     }
@@ -249,6 +256,7 @@ impl Inner {
             muted: BTreeSet::new(),
             clients_connect: Moment::ZERO,
             opening: None,
+            jumped: None,
             counts: Counts::default(),
             trace: 0,
         }
@@ -457,8 +465,12 @@ fn wake(waker: &mut Option<Waker>) {
 impl World for Net {
     /// The wall clocks of the hosts differ by up to 0.3 s, which is more than the period of the simulated job.
     fn system_time(&self) -> std::time::SystemTime {
-        let ahead = [0, 0, 300, 5][usize::from(self.inner().running) % 4];
-        std::time::SystemTime::now() + Duration::from_millis(ahead)
+        let inner = self.inner();
+        let ahead = [0, 0, 300, 5][usize::from(inner.running) % 4];
+        let right = std::time::SystemTime::now() + Duration::from_millis(ahead);
+        let jump = inner.jumped.filter(|(host, _)| *host == inner.running).map_or(0, |it| it.1);
+        let length = Duration::from_secs(jump.unsigned_abs());
+        if jump < 0 { right - length } else { right + length }
     }
 
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {

@@ -65,6 +65,7 @@ pub fn setup(seed: u64) -> Setup {
         has_users: false,
         has_closures: false,
         has_recipes: false,
+        has_deadlines: false,
         begins_at_clock: false,
         is_short: false,
         snapshot_every: *dice.pick(&[2, 5, 20, 100]),

@@ -92,6 +92,7 @@ fn run_one_of(plots: &[(&str, Plot)], seed: u64, root: &Path, book: &Book) -> Re
         is_old: false,
         holds_level: run.dice.percent(10),
         has_key: run.dice.fork("key").percent(70),
+        has_deadlines: std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "deadlines-anchor"),
         has_settings: matches!(
             std::env::var("SCENARIO").unwrap_or_default().trim(),
             "settings" | "slow"

@@ -7,6 +7,8 @@ use super::readers::Shown;
 use super::rollouts::{Ledger, Service};
 use super::settings::Settings;
 use super::store::{Store, StoreClient};
+use crate::deadlines::DeadlineClient;
+use crate::dice::Dice;
 use crate::group::NEWEST;
 use crate::history::Moment;
 use crate::net::HostId;
@@ -44,6 +46,8 @@ pub struct AnchoredWork {
     pub is_tool: bool,
     /// Whether the replicas also run a service with [`Settings`].
     pub has_settings: bool,
+    /// Whether the replicas also use keys that expire.
+    pub has_deadlines: bool,
     /// Set if the replicas also run a [`Service`].
     pub ledger: Option<Arc<Mutex<Ledger>>>,
     /// Whether the replicas act as the release before.
@@ -122,6 +126,7 @@ impl AnchoredWork {
             repeat(15, || self.save(&process, &client)),
             repeat(1, || self.hold(&process, &client)),
             repeat(1, || self.run_job(&process, &client)),
+            OptionFuture::from(self.has_deadlines.then(|| use_deadlines(&process, &client))),
             OptionFuture::from(settings),
             OptionFuture::from(service),
         );
@@ -194,6 +199,15 @@ impl AnchoredWork {
             std::future::ready(Ok::<_, Error>(()))
         };
         job.run("replica", work).await
+    }
+}
+
+async fn use_deadlines(process: &Process, client: &Client) {
+    let Process { book, host, .. } = process;
+    let mut dice = Dice::new(book.now().as_millis() as u64).fork(&host.to_string());
+    loop {
+        _ = DeadlineClient { book, host: *host, dice: &mut dice }.step(client).await;
+        sleep(HEARTBEAT * 2).await;
     }
 }
 

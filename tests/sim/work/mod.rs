@@ -18,6 +18,7 @@ pub use users::{Entrance, act_as_users};
 
 use crate::access::{Action, Caller, Needs, Right};
 use crate::book::{Book, RangeRead};
+use crate::deadlines::DeadlineClient;
 use crate::dice::Dice;
 use crate::history::{Compare, Did, Do, Key, Mode, Outcome, Txn};
 use crate::net::{CLIENT_HOSTS, HostId};
@@ -48,6 +49,8 @@ pub struct Worker {
     only_locks: bool,
     /// Set if it does nothing but run closures: see [`Self::transacting`].
     crowded: Option<u64>,
+    /// Whether it only uses keys that expire.
+    has_deadlines: bool,
     /// Its credentials, if it is the client of a user.
     caller: Option<Caller>,
     count: u64,
@@ -67,6 +70,7 @@ impl Worker {
             heartbeat,
             only_locks: false,
             crowded: None,
+            has_deadlines: false,
             caller: None,
             count: 0,
             highest: 0,
@@ -76,6 +80,10 @@ impl Worker {
     /// A client that does nothing but take locks.
     pub fn locking(self) -> Self {
         Self { only_locks: true, ..self }
+    }
+
+    pub fn with_deadlines(self, has_deadlines: bool) -> Self {
+        Self { has_deadlines, ..self }
     }
 
     fn key(&mut self) -> Key {
@@ -89,7 +97,8 @@ impl Worker {
     }
 
     async fn rest(&mut self) {
-        let busy = self.dice.percent(70);
+        // A key is overdue only briefly, so its readers must not rest long.
+        let busy = self.dice.percent(if self.has_deadlines { 97 } else { 70 });
         let pause = if busy { self.dice.roll(40) } else { self.dice.roll(1000) };
         sleep(Duration::from_millis(pause)).await;
     }
@@ -217,6 +226,10 @@ async fn work_for_a_while(mut worker: Worker, client: Client) -> Worker {
         worker.rest().await;
         let is_well = match role {
             _ if worker.crowded.is_some() => worker.work_with_closures(&client).await,
+            _ if worker.has_deadlines => {
+                let Worker { book, host, dice, .. } = &mut worker;
+                DeadlineClient { book, host: *host, dice }.step(&client).await.is_ok()
+            }
             0..10 => worker.watch(&client).await.is_ok(),
             10..25 => worker.lease(&client).await.is_ok(),
             25..35 => worker.lock(&client).await.is_ok(),

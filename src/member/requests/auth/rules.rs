@@ -25,6 +25,7 @@ pub(crate) fn rule(request: &Request) -> Rule {
         | Request::Members { .. }
         | Request::GroupName
         | Request::Load
+        | Request::GroupTime
         | Request::RevisionMarks => Rule::Open,
         Request::Bootstrap(_)
         | Request::Join { .. }

@@ -84,6 +84,10 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (propose(Command::ClientTick { deciding_term: 1 }), Served::None),
         (propose(Command::TokenTick { deciding_term: 1 }), Served::None),
         (propose(Command::LeaseTick(tick)), Served::None),
+        (
+            propose(Command::ExpireKeys { time: crate::types::Moment::MAX, keys_max: 1 }),
+            Served::None,
+        ),
         (propose(Command::SpaceAlarm { is_raised: true }), Served::None),
         (propose(Command::RaiseLevel { level: Level::NEWEST }), Served::None),
         (Request::Query(query(TxnOp::default(), fresh)), Served::All),
@@ -100,6 +104,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (Request::Status, Served::All),
         (Request::GroupName, Served::All),
         (Request::Load, Served::All),
+        (Request::GroupTime, Served::All),
         (Request::RevisionMarks, Served::All),
         (Request::Members { forwarded }, Served::All),
         (Request::Events, Served::Role("monitor")),

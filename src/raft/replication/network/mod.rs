@@ -89,6 +89,9 @@ pub(crate) mod method {
     /// `term u64`: sent by the new leader of `term`. Asks how long ago the called member last acknowledged a leader of
     /// an earlier term.
     pub(crate) const LAST_LEADER: u16 = 12;
+    /// `clocks`: what the leader knows about the members' wall clocks. Asks for the called member's wall clock, in
+    /// microseconds since 1970. From level 7 on.
+    pub(crate) const CLOCK: u16 = 13;
 }
 
 /// The rate in bytes per second below which a snapshot makes no pauses, and the default limit of a repair. At this rate

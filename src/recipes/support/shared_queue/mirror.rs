@@ -219,6 +219,7 @@ mod tests {
                         mod_revision: revision,
                         version: 1,
                         lease: None,
+                        expires_at: None,
                     };
                     all.insert(key, kv.clone());
                     Event::Put { kv, prev: None }

@@ -176,7 +176,7 @@ pub(super) fn stream_of_everything() -> Vec<u8> {
 /// The snapshot stream of a state with one key of the given version. `edit` can change the counters in its `Head` row.
 #[cfg(test)]
 fn stream_of(version: u64, edit: impl FnOnce(&mut Head)) -> Vec<u8> {
-    use super::super::records::{Format, KeyChange, StoredValue};
+    use super::super::records::{Format, KeyChange, Lifetime, StoredValue};
     use crate::api::Position;
     let mut head = Head { revision: 2.into(), ..Head::empty() };
     edit(&mut head);
@@ -185,7 +185,7 @@ fn stream_of(version: u64, edit: impl FnOnce(&mut Head)) -> Vec<u8> {
         create_revision: head.revision,
         modified: at,
         version,
-        lease: None,
+        lifetime: Lifetime::Permanent,
         sequence: 1,
         value: StoredValue::Inline(Bytes::new()),
     };

@@ -33,8 +33,8 @@ fn read_key(key: &[u8]) {
     if let Some(at) = tables::parse_position_key(key) {
         assert_eq!(tables::position_key(at), key);
     }
-    if let Some((lease, user_key)) = tables::parse_attachment_key(key) {
-        assert_eq!(tables::attachment_key(lease, user_key), key);
+    if let Some((lifetime, user_key)) = tables::parse_attachment_key(key) {
+        assert_eq!(tables::attachment_key(lifetime, user_key).unwrap(), key);
     }
     if let Some(lease) = tables::parse_lease_key(key) {
         assert_eq!(tables::lease_key(lease), key);

@@ -6,8 +6,8 @@
 
 use crate::api::{Command, Cursor, Position, Proposal, RequestOrigin};
 use crate::types::{
-    Compare, DeleteOp, GetOp, KeyRange, LeaseId, Op, OpKind, Operand, PutOp, RangeOp, Relation,
-    Revision, Shows, SortBy, TxnOp,
+    Compare, DeleteOp, GetOp, KeyRange, LeaseId, Moment, Op, OpKind, Operand, PutDeadline, PutOp,
+    RangeOp, Relation, Revision, Shows, SortBy, TxnOp,
 };
 use bytes::Bytes;
 use std::time::Duration;
@@ -22,6 +22,8 @@ pub(in crate::mvcc) struct Tape<'bytes> {
     pub(in crate::mvcc) leases: Vec<LeaseId>,
     /// The number of registered clients.
     pub(in crate::mvcc) clients: u64,
+    /// Whether the state has the level of deadlines.
+    pub(in crate::mvcc) has_deadlines: bool,
 }
 
 /// The generator uses only these few keys, so that commands often touch the same key. The keys contain zero bytes and
@@ -31,7 +33,13 @@ const KEYS: [&[u8]; 8] =
 
 impl<'bytes> Tape<'bytes> {
     pub(in crate::mvcc) fn new(bytes: &'bytes [u8]) -> Self {
-        Self { bytes: bytes.iter(), revisions: (0, 1), leases: Vec::new(), clients: 0 }
+        Self {
+            bytes: bytes.iter(),
+            revisions: (0, 1),
+            leases: Vec::new(),
+            clients: 0,
+            has_deadlines: false,
+        }
     }
 
     pub(in crate::mvcc) fn is_empty(&self) -> bool {
@@ -137,16 +145,30 @@ impl<'bytes> Tape<'bytes> {
 
     fn put(&mut self) -> PutOp {
         let (ignore_value, ignore_lease) = (self.once_in(6), self.once_in(6));
-        PutOp {
+        let mut put = PutOp {
             key: self.key(),
             // A put with `ignore_value` must have an empty value. Break this rule now and then, to test the rejection.
             value: if ignore_value && !self.once_in(20) { Bytes::new() } else { self.value() },
             lease: (!self.leases.is_empty() && self.once_in(3) && !ignore_lease)
                 .then(|| self.lease()),
+            deadline: None,
             ignore_value,
             ignore_lease,
             prev: self.once_in(2),
+        };
+        if self.has_deadlines && put.lease.is_none() && !ignore_lease {
+            put.deadline = match self.below(4) {
+                0 => None,
+                1 => Some(PutDeadline::Keep),
+                _ => Some(PutDeadline::At(self.moment())),
+            };
         }
+        put
+    }
+
+    /// One of a few moments, so that keys often have the same deadline.
+    pub(in crate::mvcc) fn moment(&mut self) -> Moment {
+        Moment::since_1970(Duration::from_millis(self.pick(&[0, 1, 255, 256, 1 << 40])))
     }
 
     pub(in crate::mvcc) fn range_op(&mut self) -> RangeOp {
@@ -218,6 +240,9 @@ impl<'bytes> Tape<'bytes> {
 
     fn command(&mut self) -> Command {
         let ttl = Duration::from_millis(self.below(9) as u64 * 1000);
+        if self.has_deadlines && self.once_in(10) {
+            return Command::ExpireKeys { time: self.moment(), keys_max: self.pick(&[9, 1, 2, 0]) };
+        }
         match self.below(18) {
             0..=5 => Command::Txn(TxnOp::single(OpKind::Put(self.put()))),
             6 | 7 => Command::Txn(TxnOp::single(self.op(0).0)),

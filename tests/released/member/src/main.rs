@@ -19,6 +19,7 @@
 //! app …                                     the same with an `App`: see app.rs
 //! secure …, limited …                       a member and a client with certificates: see permissions.rs
 //! recipes …                                 a member that uses an election and a service: see recipes.rs
+//! expiring …, expiring-client …             writers of keys that expire: see expiring.rs
 //! work …                                    a member with jobs, shards and more: see work.rs
 //!
 //! in:   stop                           out:  began VERSION             the version of its key NAME
@@ -36,6 +37,7 @@ mod anchor;
 mod anchor_data;
 mod app;
 mod data;
+mod expiring;
 mod forms;
 mod level;
 mod permissions;
@@ -81,6 +83,10 @@ async fn main() {
             recipes::run_member(shared, dir, address, &arguments[3..]).await
         }
         ["work", _, dir, address, ..] => work::run_member(dir, address, &arguments[3..]).await,
+        ["expiring", name, dir, address, ..] => {
+            expiring::run_member(name, dir, address, &arguments[3..]).await
+        }
+        ["expiring-client", name, ..] => expiring::run_client(name, &arguments[2..]).await,
         ["write", dir] => write::write(Path::new(dir)).await,
         ["write-replicas", dir] => write_replicas::write(Path::new(dir)).await,
         ["rolled", shared, name, address] => {

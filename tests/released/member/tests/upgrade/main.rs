@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "these tests run against real clocks and processes")]
 
+mod expiry;
 mod group;
 mod members;
 mod permissions;

@@ -3,8 +3,6 @@
 //! Each of them is one entry in the log. A conditional write is sent as a transaction, so that its condition is checked
 //! when it is applied.
 
-pub(super) mod ttl;
-
 use super::Client;
 use super::answers::{malformed, single_result};
 use super::recipe_keys::{has_wide_delete, join_deletes, spare_recipes};
@@ -12,13 +10,11 @@ use super::sender::{Freshness, request};
 use crate::api::{Applied, Command};
 use crate::error::{Error, Result};
 use crate::types::{
-    Compare, Consistency, DeleteOp, KeyRange, KeyValue, LeaseId, Op, OpKind, OpResult, PutOp,
-    Revision, TxnOp, TxnOutcome,
+    Compare, Consistency, DeleteOp, Expiry, KeyRange, KeyValue, LeaseId, Op, OpKind, OpResult,
+    PutOp, Revision, TxnOp, TxnOutcome,
 };
 use bytes::Bytes;
-use futures::FutureExt;
 use std::time::Duration;
-use ttl::put_for;
 
 /// # Writing keys
 impl Client {
@@ -37,7 +33,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put<'_> {
-        Put { client: self, op: put_op(key.as_ref(), value.into()), ttl: None, timeout: None }
+        Put { client: self, op: put_op(key.as_ref(), value.into()), timeout: None }
     }
 
     /// Writes a key if it does not exist. Returns the revision of the write, or `None` if the key exists.
@@ -55,7 +51,7 @@ impl Client {
     pub fn put_if_absent(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> PutIf<'_> {
         let key = key.as_ref();
         let op = put_op(key, value.into());
-        PutIf { client: self, when: Compare::absent(key), op, ttl: None, timeout: None }
+        PutIf { client: self, when: Compare::absent(key), op, timeout: None }
     }
 
     /// Writes a key if its last write was at `revision`. Returns the new revision, or `None` if the key has been
@@ -80,7 +76,7 @@ impl Client {
     ) -> PutIf<'_> {
         let key = key.as_ref();
         let when = Compare::mod_revision(key).equals(revision);
-        PutIf { client: self, when, op: put_op(key, value.into()), ttl: None, timeout: None }
+        PutIf { client: self, when, op: put_op(key, value.into()), timeout: None }
     }
 
     /// Deletes a key or all keys of a range, and returns how many were deleted.
@@ -182,8 +178,8 @@ impl Client {
 
 /// A request that writes a key. Returned by [`Client::put`].
 ///
-/// Returns the revision of the write. The key is detached from its lease, unless the request sets a lease, a
-/// [`ttl`](Self::ttl) or [`ignore_lease`](Self::ignore_lease).
+/// Returns the revision of the write. The put replaces the whole entry: the key loses its lease or its
+/// deadline, unless the request sets or [keeps](Expiry::Keep) one.
 ///
 /// ```
 /// # #[tokio::main]
@@ -204,7 +200,6 @@ impl Client {
 pub struct Put<'a> {
     client: &'a Client,
     op: PutOp,
-    ttl: Option<Duration>,
     timeout: Option<Duration>,
 }
 request!(Put -> Revision);
@@ -231,18 +226,9 @@ impl<'a> Put<'a> {
     /// # Ok(()) }
     /// ```
     ///
-    /// The key lives at least `time` from this call, also if this process ends. The group deletes it up to a tenth of
-    /// `time` later. A time below the [shortest lease](crate::Reason::TtlTooSmall), 3 s by default, is raised to that.
-    /// A later put of the key replaces its time, or removes it if that put has no `ttl`.
-    ///
-    /// The client's clock may stop while its machine is suspended. For a tenth of `time` after a suspension, a new key
-    /// can therefore get a life that is shorter by the length of the suspension.
-    ///
-    /// From 30 s on, changes of the Raft leader and restarts do not start the time again.
-    /// Time in which the group has no majority prolongs the life of the key.
-    ///
-    /// Puts with a similar time share a lease, so a million keys need only a few. Do not revoke or renew the
-    /// [lease](crate::KeyValue::lease) of such a key, because that affects other keys too. Delete or put the key instead.
+    /// The key gets a deadline: the [group's time](Client::group_time) when the Raft leader receives the write, plus
+    /// `time`, rounded down to a millisecond. No linearizable read or transaction sees the key from then on. The
+    /// deadline also passes while the group is down. [Keys that expire](crate::_docs::expiry) has the details.
     ///
     /// # Errors
     ///
@@ -253,8 +239,18 @@ impl<'a> Put<'a> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the key may still be written. It is never written without its time to live.
-    pub fn ttl(mut self, time: Duration) -> Self {
-        self.ttl = Some(time);
+    pub fn ttl(self, time: Duration) -> Self {
+        self.expiry(time)
+    }
+
+    /// Lets the key expire after a duration or at a moment, or keeps the deadline that it has. [`Expiry`] has an example.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`ttl`](Self::ttl). For a moment, also [`DeadlinesNotSupported`](crate::Reason::DeadlinesNotSupported)
+    /// until a rolling upgrade from 0.2 is complete.
+    pub fn expiry(mut self, expiry: impl Into<Expiry>) -> Self {
+        self.op.set_expiry(expiry.into());
         self
     }
 
@@ -264,7 +260,7 @@ impl<'a> Put<'a> {
         self
     }
 
-    /// Keeps the current lease of the key. The key must exist, and the request must not set a lease.
+    /// Keeps the current lease or deadline of the key. The key must exist, and the request must set neither.
     pub fn ignore_lease(mut self) -> Self {
         self.op.ignore_lease = true;
         self
@@ -272,18 +268,12 @@ impl<'a> Put<'a> {
 
     /// Also returns the previous entry of the key.
     pub fn prev(self) -> PutPrev<'a> {
-        let Self { client, op, ttl, timeout } = self;
-        PutPrev { client, op: PutOp { prev: true, ..op }, ttl, timeout }
+        let Self { client, op, timeout } = self;
+        PutPrev { client, op: PutOp { prev: true, ..op }, timeout }
     }
 
     fn send(self) -> impl Future<Output = Result<Revision>> + Send + 'a {
-        let Self { client, op, ttl, timeout } = self;
-        let send = |put, timeout| client.sender().put(put, timeout);
-        match ttl {
-            None => send(op, timeout).left_future(),
-            // Box this future, or each plain put would allocate its size.
-            Some(_) => put_for(client, (op, ttl), timeout, send).boxed().right_future(),
-        }
+        self.client.sender().put(self.op, self.timeout)
     }
 }
 
@@ -304,15 +294,13 @@ impl<'a> Put<'a> {
 pub struct PutPrev<'a> {
     client: &'a Client,
     op: PutOp,
-    ttl: Option<Duration>,
     timeout: Option<Duration>,
 }
 request!(PutPrev -> (Revision, Option<KeyValue>));
 
 impl PutPrev<'_> {
     async fn send(self) -> Result<(Revision, Option<KeyValue>)> {
-        let send = |put, timeout| write(self.client, OpKind::Put(put), timeout);
-        match put_for(self.client, (self.op, self.ttl), self.timeout, send).await? {
+        match write(self.client, OpKind::Put(self.op), self.timeout).await? {
             (revision, OpResult::Put { prev }) => Ok((revision, prev)),
             _ => Err(malformed("outcome of a put").unknown_outcome()),
         }
@@ -341,7 +329,6 @@ pub struct PutIf<'a> {
     client: &'a Client,
     when: Compare,
     op: PutOp,
-    ttl: Option<Duration>,
     timeout: Option<Duration>,
 }
 request!(PutIf -> Option<Revision>);
@@ -362,24 +349,26 @@ impl PutIf<'_> {
     /// let is_new = client.put_if_absent("seen/order-17", "").ttl(hour).await?.is_some();
     /// # let _ = is_new; Ok(()) }
     /// ```
-    pub fn ttl(mut self, time: Duration) -> Self {
-        self.ttl = Some(time);
+    pub fn ttl(self, time: Duration) -> Self {
+        self.expiry(time)
+    }
+
+    /// Sets or keeps the deadline of the key, as [`Put::expiry`] does.
+    pub fn expiry(mut self, expiry: impl Into<Expiry>) -> Self {
+        self.op.set_expiry(expiry.into());
         self
     }
 
-    /// Keeps the current lease of the key, and so its expiry. The key must exist.
+    /// Keeps the current lease or deadline of the key. The key must exist.
     pub fn ignore_lease(mut self) -> Self {
         self.op.ignore_lease = true;
         self
     }
 
     async fn send(self) -> Result<Option<Revision>> {
-        let send = |put, timeout| {
-            let then = vec![Op(OpKind::Put(put))];
-            let txn = TxnOp { when: vec![self.when.clone()], then, otherwise: Vec::new() };
-            self.client.sender().txn(txn, Freshness::default(), timeout)
-        };
-        let outcome = put_for(self.client, (self.op, self.ttl), self.timeout, send).await?;
+        let then = vec![Op(OpKind::Put(self.op))];
+        let txn = TxnOp { when: vec![self.when], then, otherwise: Vec::new() };
+        let outcome = self.client.sender().txn(txn, Freshness::default(), self.timeout).await?;
         Ok(outcome.succeeded.then_some(outcome.revision))
     }
 }
@@ -640,14 +629,7 @@ impl Compact<'_> {
 }
 
 fn put_op(key: &[u8], value: Bytes) -> PutOp {
-    PutOp {
-        key: Bytes::copy_from_slice(key),
-        value,
-        lease: None,
-        ignore_value: false,
-        ignore_lease: false,
-        prev: false,
-    }
+    PutOp::new(Bytes::copy_from_slice(key), value)
 }
 
 /// Sends a write with a single operation.

@@ -1,4 +1,4 @@
-//! The time to live of a key in a service with an anchor, whose replicas all stop and start.
+//! The time to live of a lease in a service with an anchor, whose replicas all stop and start.
 
 use crate::anchor::{serve, start};
 use crate::kit::SECOND;

@@ -91,7 +91,12 @@ fn scattered(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Each key has another deadline, within 30 days, in an order that is not that of the keys.
+/// Each key has another deadline, roughly in the order of the writes, as with one time to live.
+fn rising_time(number: u64) -> Expiry {
+    Expiry::After(DAY + Duration::from_millis(number))
+}
+
+/// Each key has another deadline, within 30 days, in a random order.
 fn scattered_time(number: u64) -> Expiry {
     let millis = number.wrapping_mul(0x5851_f42d_4c95_7f2d) >> 33;
     Expiry::After(DAY + Duration::from_millis(millis))
@@ -179,12 +184,12 @@ pub(crate) async fn expiry(options: Options) -> Result {
     let mut rounds = Vec::new();
     for _ in 0..options.rounds {
         let plain = put_rate(&options, |_| Expiry::Never).await?;
-        let same = put_rate(&options, |_| Expiry::After(DAY)).await?;
-        rounds.push([plain, same / plain, put_rate(&options, scattered_time).await? / plain]);
+        let rising = put_rate(&options, rising_time).await?;
+        rounds.push([plain, rising / plain, put_rate(&options, scattered_time).await? / plain]);
     }
     let spread = |at: usize| quartiles(rounds.iter().map(|round| round[at]).collect());
     report("plain puts", format!("{} /s", digits(spread(0)[1])), true);
-    for (at, name) in [(1, "with one time to live"), (2, "with scattered deadlines")] {
+    for (at, name) in [(1, "with rising deadlines"), (2, "with scattered deadlines")] {
         let [low, ratio, high] = spread(at);
         report(name, format!("{ratio:.2}x ({low:.2} to {high:.2})"), ratio >= RATE_RATIO_MIN);
     }

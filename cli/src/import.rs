@@ -20,6 +20,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 const FORM: &str = r#"each line has one object like {"key":"a","value":"1"}"#;
 const OF_CONSUL: &str = "this is an export of Consul, whose values are in base64. Convert it with \
@@ -59,7 +60,7 @@ struct Record {
     line: u64,
     key: Vec<u8>,
     value: Vec<u8>,
-    expiry: Expiry,
+    deadline: Option<SystemTime>,
 }
 
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
@@ -69,7 +70,7 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     let source = open(&args.file)?;
     let copy = tempfile::tempfile().map_err(not_copied)?;
     let mut needs = RecipeNeeds::default();
-    let count = check(source, &copy, &mut needs)
+    let (count, has_deadlines) = check(source, &copy, &mut needs)
         .map_err(|it| it.context(input::name_of(&args.file)).hint("nothing was written"))?;
     // A command that fails in front of the pipe leaves the input empty.
     if count == 0 && input::is_standard_input(&args.file) {
@@ -81,8 +82,8 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
             "the input has no keys: if an export has made it, check that the export has succeeded",
         );
     }
-    let keys = counted(count, "key");
     if args.dry_run {
+        let keys = counted(count, "key");
         needs.note_unchecked(out);
         return out.either(format!("would import {keys}"), &json!({ "would_import": count }));
     }
@@ -90,8 +91,12 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     if !args.force {
         needs.check(&client, out).await?;
     }
-    write(&client, &copy, count).await?;
-    out.either(format!("imported {keys}"), &json!({ "imported": count }))
+    let now = if has_deadlines { Some(client.group_time().await?) } else { None };
+    let written = write(&client, &copy, count, now).await?;
+    if written < count {
+        out.note(format!("left out {} whose deadline has passed", counted(count - written, "key")));
+    }
+    out.either(format!("imported {}", counted(written, "key")), &json!({ "imported": written }))
 }
 
 /// Returns the input in UTF-8.
@@ -122,13 +127,15 @@ fn not_copied(error: io::Error) -> Failure {
         .hint("TMPDIR chooses its directory")
 }
 
-/// Returns the number of keys. An input without an end fails at its first bad line.
-fn check(source: impl Read, copy: &File, needs: &mut RecipeNeeds) -> Result<u64, Failure> {
+/// Returns the number of keys, and whether any has a deadline. An input without an end fails at its first bad line.
+fn check(source: impl Read, copy: &File, needs: &mut RecipeNeeds) -> Result<(u64, bool), Failure> {
     let bar = progress::bytes("checking");
     let mut records = Records::of(bar.wrap_read(source));
     let mut copy = BufWriter::new(copy);
     let mut lines = HashMap::new();
-    while let Some(Record { line, key, value, .. }) = records.next(&mut copy)? {
+    let mut has_deadlines = false;
+    while let Some(Record { line, key, value, deadline }) = records.next(&mut copy)? {
+        has_deadlines |= deadline.is_some();
         needs.add(&key, &value);
         if let Some(first) = lines.get(&key) {
             let key = escape::bytes(&key);
@@ -139,14 +146,26 @@ fn check(source: impl Read, copy: &File, needs: &mut RecipeNeeds) -> Result<u64,
         lines.insert(key, line);
     }
     copy.rewind().map_err(not_copied)?;
-    Ok(lines.len() as u64)
+    Ok((lines.len() as u64, has_deadlines))
 }
 
-async fn write(client: &Client, file: &File, count: u64) -> Result<(), Failure> {
+/// Leaves out the keys that have expired by `now`, which would delete newer ones. Returns how many it has written.
+async fn write(
+    client: &Client,
+    file: &File,
+    count: u64,
+    now: Option<SystemTime>,
+) -> Result<u64, Failure> {
     let bar = progress::bar("importing");
     bar.set_length(count);
     let mut records = Records::of(file);
-    let mut next = records.next(&mut io::sink())?;
+    let mut next_alive = || loop {
+        match records.next(&mut io::sink())? {
+            Some(record) if record.deadline.is_some() && record.deadline <= now => {}
+            next => return Ok::<_, Failure>(next),
+        }
+    };
+    let mut next = next_alive()?;
     while let Some(Record { line, .. }) = next {
         let (mut txn, mut keys, mut room) = (client.txn(), 0, limits::REQUEST_BYTES_MAX);
         while let Some(record) = next.take_if(|it| {
@@ -155,13 +174,14 @@ async fn write(client: &Client, file: &File, count: u64) -> Result<(), Failure> 
                 && (keys == 0 || !it.begins_batch())
         }) {
             (keys, room) = (keys + 1, room - record.bytes());
-            txn = txn.then(Op::put(record.key, record.value).expiry(record.expiry));
-            next = records.next(&mut io::sink())?;
+            let expiry = record.deadline.map_or(Expiry::Never, Expiry::At);
+            txn = txn.then(Op::put(record.key, record.value).expiry(expiry));
+            next = next_alive()?;
         }
         _ = txn.await.map_err(|error| stopped(error.into(), line, bar.position()))?;
         bar.inc(keys as u64);
     }
-    Ok(())
+    Ok(bar.position())
 }
 
 fn stopped(mut failure: Failure, line: u64, written: u64) -> Failure {
@@ -256,7 +276,7 @@ impl Record {
         let value = field("value", fields.value, fields.value_base64)?;
         let deadline = fields.expires_at.as_deref().map(typed::moment).transpose();
         let deadline = deadline.map_err(|advice| format!("`expires_at` is wrong: {advice}"))?;
-        let record = Self { line, key, value, expiry: deadline.map_or(Expiry::Never, Expiry::At) };
+        let record = Self { line, key, value, deadline };
         match record.refusal() {
             Some(reason) => Err(quorate::Error::from(reason).to_string()),
             None => Ok(Some(record)),

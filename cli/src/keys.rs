@@ -384,7 +384,7 @@ pub(crate) async fn put(args: Put, connection: &Connection, out: Output) -> Resu
     compares.extend(args.if_absent.then(|| Compare::absent(&key[..])));
     let written = write_if(&client, &key, compares, put).await;
     let (revision, _) = written.map_err(|failure| args.lifetime.explain(failure))?;
-    let text = format!("written at revision {revision}{}", args.lifetime.summary());
+    let text = format!("written at revision {revision}{}", args.lifetime.summary(&client).await);
     out.either(text, &json!({ "revision": revision, "lease": lease.map(|it| it.to_string()) }))
 }
 

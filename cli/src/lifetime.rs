@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 #[command(about = None, long_about = None)]
 #[group(id = "lifetime", multiple = false)]
 pub(crate) struct Lifetime {
-    /// Let the key expire after this time
-    #[arg(long, value_name = "TIME", value_parser = typed::duration)]
+    /// Let the key expire after this time, such as 30s or 14d
+    #[arg(long, value_name = "TIME", value_parser = typed::time_to_live)]
     ttl: Option<Duration>,
     /// Let the key expire at this moment, such as 2030-01-31T18:00:00Z
     #[arg(long, value_name = "MOMENT", value_parser = typed::moment)]
@@ -61,21 +61,49 @@ impl Lifetime {
         }
     }
 
-    /// Adds the next step to the failure of the write.
+    /// Like [`check`](Self::check), for a setting. Also fails where the write would, and for a moment
+    /// that has passed, which would delete the setting with its history.
+    pub(crate) async fn check_setting(&self, client: &Client, key: &str) -> Result<(), Failure> {
+        if self.has_passed(client).await {
+            return Err(Failure::usage("nothing was written, because that moment has passed")
+                .hint("to return to the default now, use `quorate delete`"));
+        }
+        if self.keep_ttl && matches!(client.get(key).await, Ok(None)) {
+            return Err(self.explain(quorate::Error::from(Reason::KeyNotFound).into()));
+        }
+        self.check(client, key.as_bytes()).await
+    }
+
+    async fn has_passed(&self, client: &Client) -> bool {
+        let Some(deadline) = self.expires_at else { return false };
+        client.group_time().await.is_ok_and(|now| now >= deadline)
+    }
+
+    /// Rewords the failure of a write whose key is missing.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         if self.keep_ttl && failure.is(Exit::NotFound) {
-            return failure
-                .hint("it may have expired: to create it, pass --ttl in place of --keep-ttl");
+            return Failure::new(Exit::NotFound, "the key does not exist, and may have expired")
+                .hint("to create it, pass --ttl in place of --keep-ttl");
         }
         failure
     }
 
-    /// The end of the line that reports the write.
-    pub(crate) fn summary(&self) -> String {
-        match self.expiry() {
-            Some(Expiry::After(time)) => format!(", and expires in {}", rounded(time)),
-            Some(Expiry::At(deadline)) => format!(", and expires at {}", moment(deadline)),
-            _ => String::new(),
+    /// What the flag means for the key, if there is one.
+    pub(crate) fn effect(&self) -> Option<String> {
+        Some(match self.expiry()? {
+            Expiry::After(time) => format!("expires in {}", rounded(time)),
+            Expiry::At(deadline) => format!("expires at {}", moment(deadline)),
+            Expiry::Keep => "expires as before, if at all".to_owned(),
+            _ => "does not expire".to_owned(),
+        })
+    }
+
+    /// The end of the line that reports a write.
+    pub(crate) async fn summary(&self, client: &Client) -> String {
+        if self.has_passed(client).await {
+            return ", and deleted at once, because that moment has passed".to_owned();
         }
+        let effect = self.effect().filter(|_| self.ttl.is_some() || self.expires_at.is_some());
+        effect.map(|effect| format!(", and {effect}")).unwrap_or_default()
     }
 }

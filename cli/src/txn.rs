@@ -32,7 +32,8 @@ pub(crate) struct Args {
     /// A condition, such as 'value("a") = "1"' or 'mod("a") < 42'. All have to hold
     #[arg(long = "if", value_name = "CONDITION")]
     when: Vec<String>,
-    /// An operation if the conditions hold: 'put KEY VALUE', 'get KEY' or 'delete KEY'
+    /// An operation if the conditions hold: 'put KEY VALUE', 'get KEY' or 'delete KEY'. A put
+    /// takes the flags for the expiry that `quorate put` has, as in 'put KEY VALUE --ttl 1h'
     #[arg(long, value_name = "OPERATION")]
     then: Vec<String>,
     /// An operation if they do not hold
@@ -206,7 +207,7 @@ async fn operation(text: &str, client: &Client) -> Result<Op, Failure> {
                 // As in etcd's API, an edit does not make a key permanent.
                 [] => put.keep_deadline(),
                 ["--lease", id] => put.lease(lease(id, client).await?),
-                ["--ttl", time] => put.ttl(typed::duration(time).map_err(Failure::usage)?),
+                ["--ttl", time] => put.ttl(typed::time_to_live(time).map_err(Failure::usage)?),
                 ["--expires-at", end] => put.expiry(typed::moment(end).map_err(Failure::usage)?),
                 ["--keep-ttl" | "--ignore-lease"] => put.expiry(Expiry::Keep),
                 ["--no-ttl"] => put,

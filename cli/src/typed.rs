@@ -37,15 +37,30 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses the time to live of a key, which can be months.
+pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
+    if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("M could mean minutes or months: write m or months".to_owned());
+    }
+    if moment(text).is_ok() {
+        return Err("this is a moment: give it with --expires-at".to_owned());
+    }
+    match duration(text).map_err(|advice| format!("{advice}; h, d, months and y work too"))? {
+        time if time < Duration::from_millis(1) => Err("write at least 1ms".to_owned()),
+        time if time > quorate::limits::TTL_MAX => Err("write at most 99y".to_owned()),
+        time => Ok(time),
+    }
+}
+
 /// Parses a date with a time and an offset from UTC. A moment before 1970 becomes its beginning.
 pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     const FORM: &str = "such as 2030-01-31T18:00:00Z or 2030-01-31T19:00:00+01:00";
     // jiff's `Timestamp` ends a day before the year 9999 does, and people write that day for "never".
     let pieces =
         Pieces::parse(text.trim()).map_err(|_| format!("write a date and a time, {FORM}"))?;
-    let Some((time, offset)) = pieces.time().zip(pieces.to_numeric_offset()) else {
-        return Err(format!("write the time of day and the time zone too, {FORM}"));
-    };
+    let time =
+        pieces.time().ok_or(format!("write the time of day and the time zone too, {FORM}"))?;
+    let offset = pieces.to_numeric_offset().ok_or(format!("write the time zone too, {FORM}"))?;
     let local = pieces.date().to_datetime(time).duration_since(civil::date(1970, 1, 1).into());
     let since_1970 = local - jiff::SignedDuration::from_secs(offset.seconds().into());
     match Duration::try_from(since_1970).unwrap_or_default() {

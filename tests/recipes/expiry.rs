@@ -152,8 +152,9 @@ async fn a_bad_deadline_gets_a_clear_error_and_writes_nothing() {
 async fn a_setting_keeps_its_deadline_in_an_update_and_a_whole_value_has_to_say_so() {
     let group = with_clients(1).await;
     let test = async |client: Client| {
-        let limit = client.config("limit", 20_u32).await?;
+        let limit = client.config_with("limit", 20_u32).await?;
         let first = limit.set(&1).await?;
+        sleep(3 * SECOND).await; // until the history has it
         limit.with_expiry(MINUTE).set(&5000).await?;
         let deadline = deadline_of(&client, "limit").await;
         limit.update(|value| *value += 1).await?;
@@ -273,12 +274,14 @@ async fn the_jump_of_one_clock_deletes_nothing_delays_nothing_and_raises_an_alar
 async fn a_jump_counts_once_a_second_voter_confirms_it() {
     let group = Group::start(3).await.unwrap();
     put_for(&group, 0, "key", MINUTE).await;
+    put_for(&group, 0, "far", 2 * HOUR).await;
     let later = group.on(0, async |client| client.system_time()).await + HOUR;
     for member in [0, 1] {
         group.set_clock(member, later).await;
     }
     group.run_for(5 * SECOND).await;
-    assert_eq!((count(&group, "").await, wrong_clocks(&group).await), (0, 0));
+    assert_eq!(count(&group, "").await, 1);
+    assert_eq!(wrong_clocks(&group).await, 1, "now the third clock is the wrong one");
 }
 
 #[tokio::test]

@@ -146,8 +146,14 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     let prefix = args.namespace.as_deref().unwrap_or_default().as_encoded_bytes();
     let connect = async || Ok::<_, Failure>(connection.connect().await?.namespace(prefix));
     let may_create = args.may_create();
-    let target =
-        |key, replacing, waiting| WriteTarget { prefix, key, replacing, may_create, waiting };
+    let target = |key, lifetime, replacing, waiting| WriteTarget {
+        prefix,
+        key,
+        lifetime,
+        replacing,
+        may_create,
+        waiting,
+    };
     match &args.action {
         Action::Get(Key { key }) => get(&connect().await?, key, out).await,
         Action::History(Key { key }) => history(&connect().await?, key, out).await,
@@ -167,20 +173,22 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
                 return show_changes(&connect().await?, set, &value, out).await;
             }
             let write = async |client: Client| {
-                set.lifetime.check(&client, key.as_bytes()).await?;
+                set.lifetime.check_setting(&client, key).await?;
                 // The user may lack the right to read.
                 let changes = changes_to(&client, key, &value).await.ok();
                 let put = set.lifetime.applied_to(Op::put(key, value.clone()));
                 let written = keys::write_if(&client, key.as_bytes(), set.compares(), put).await;
                 Ok((written.map_err(|failure| set.lifetime.explain(failure))?.0, changes))
             };
-            target(key, &set.replacing, &set.waiting).write(connection, out, write).await
+            target(key, &set.lifetime, &set.replacing, &set.waiting)
+                .write(connection, out, write)
+                .await
         }
         Action::Rollback(Rollback { key: Key { key }, revision, lifetime, replacing, waiting }) => {
             let write = async |client: Client| {
                 Ok((roll_back(&client, key, (*revision).into(), lifetime).await?, None))
             };
-            target(key, replacing, waiting).write(connection, out, write).await
+            target(key, lifetime, replacing, waiting).write(connection, out, write).await
         }
     }
 }
@@ -211,7 +219,8 @@ async fn changes_to(client: &Client, key: &str, new: &str) -> quorate::Result<Ve
 
 async fn show_changes(client: &Client, set: &Set, new: &str, out: Output) -> Result<(), Failure> {
     let key = &set.key.key;
-    set.lifetime.check(client, key.as_bytes()).await?;
+    set.lifetime.check_setting(client, key).await?;
+    note_expiry(&set.lifetime, out);
     // With a read in place of the write, this only checks the condition.
     keys::write_if(client, key.as_bytes(), set.compares(), Op::range(key).keys_only()).await?;
     let changes = changes_to(client, key, new).await?;
@@ -230,6 +239,7 @@ type Written = (Revision, Option<Vec<FieldChange>>);
 struct WriteTarget<'a> {
     prefix: &'a [u8],
     key: &'a String,
+    lifetime: &'a Lifetime,
     replacing: &'a Replacing,
     may_create: bool,
     waiting: &'a Waiting,
@@ -242,7 +252,7 @@ impl WriteTarget<'_> {
         out: Output,
         write: impl AsyncFn(Client) -> Result<Written, Failure>,
     ) -> Result<(), Failure> {
-        let Self { prefix, key, replacing, may_create, waiting } = self;
+        let Self { prefix, key, lifetime, replacing, may_create, waiting } = self;
         let mut judging = None;
         if !waiting.no_wait && !replacing.take_over && connection.unserved().is_none() {
             let client = connection.connect().await?.namespace(prefix);
@@ -266,6 +276,7 @@ impl WriteTarget<'_> {
         };
         let (revision, changes) = save(replacing, may_create, connection, out, write).await?;
         changes.iter().for_each(|it| note_changes(it, out));
+        note_expiry(lifetime, out);
         let text = format!("written at revision {revision}");
         let Some(judging) = judging else {
             if waiting.is_required() {
@@ -278,6 +289,12 @@ impl WriteTarget<'_> {
         let noun = if count == 1 { "process" } else { "processes" };
         let object = json!({ "revision": revision, "taken_by": count });
         out.either(format!("{text}, and taken by {count} {noun}"), &object)
+    }
+}
+
+fn note_expiry(lifetime: &Lifetime, out: Output) {
+    if let Some(effect) = lifetime.effect() {
+        out.note(format!("the new value {effect}"));
     }
 }
 
@@ -330,7 +347,7 @@ async fn roll_back(
         let error = quorate::Error::from(Reason::NotInHistory { revision });
         return Err(Failure::from(error).hint("`quorate config history KEY` shows them"));
     };
-    lifetime.check(client, key.as_bytes()).await?;
+    lifetime.check_setting(client, key).await?;
     let written = client.txn().then(lifetime.applied_to(Op::put(key, copy.value))).await;
     Ok(written.map_err(|error| lifetime.explain(error.into()))?.revision)
 }

@@ -94,6 +94,7 @@ fn a_temporary_value_keeps_its_end_when_the_service_refuses_the_next_one() {
     };
     let revision = group.run(&["config", "set", "k", r#"{"rate":5}"#, "--ttl=1h", "--json"]);
     let revision = revision.ok().json()["revision"].to_string();
+    wait_for("the history", || group.run(&["config", "history", "k"]).stdout.contains(&revision));
     refuses_and_puts_back();
     group.put_leased("k", r#"{"rate":4}"#, "1h");
     refuses_and_puts_back();

@@ -20,7 +20,8 @@ fn get_shows_the_deadline_and_put_has_to_be_told_what_becomes_of_it() {
     ask(&group, "put a 2 --if-value 1").exits(6, "--no-ttl");
     ask(&group, "put a 2 --if-absent").exits(11, "");
     ask(&group, "put a 2 --keep-ttl --no-ttl").exits(2, "cannot be used");
-    ask(&group, "put a 2 --ttl 0").exits(2, "is zero");
+    ask(&group, "put a 2 --ttl 0").exits(2, "at least 1ms");
+    ask(&group, "put a 2 --ttl 6M").exits(2, "minutes or months");
     ask(&group, "put a 2 --keep-ttl").ok();
     let kept = entry(&group, "a");
     assert_eq!((&kept["value"], &kept["expires_at"]), (&json!("2"), &deadline));
@@ -39,7 +40,12 @@ fn get_shows_the_deadline_and_put_has_to_be_told_what_becomes_of_it() {
     ask(&group, "put c 1 --expires-at 2100-01-31T19:00:00.2509+01:00").ok();
     assert_eq!(entry(&group, "c")["expires_at"], END);
     ask(&group, "put c 1 --expires-at 2100-01-31T18:00").exits(2, "time zone");
-    ask(&group, "put c 1 --expires-at 2001-01-01T00:00:00Z").ok();
+    ask(&group, "config set c 2 --no-wait --expires-at 2001-01-01T00:00:00Z")
+        .exits(2, "has passed");
+    let past = ask(&group, "put c 1 --expires-at 2001-01-01T00:00:00Z").ok().stdout;
+    assert!(past.contains("deleted at once"), "{past}");
+    ask(&group, "config set c 2 --dry-run --keep-ttl").exits(3, "pass --ttl");
+    ask(&group, "config set c 2 --dry-run --ttl 1h").exits(0, "the new value expires in 1h");
     ask(&group, "get c").exits(3, "no key");
     ask(&group, "put d 1 --ttl 300ms").ok();
     wait_for("the expiry", || ask(&group, "get d").code == Some(3));
@@ -70,7 +76,9 @@ fn an_export_carries_the_deadlines() {
     ask(&group, "delete a c --range").ok();
     let import = |text: &str| run_with_input(&mut command(&group, "import"), text.as_bytes());
     let expired = r#"{"key":"c","value":"3","expires_at":"2001-01-01 00:00:00z"}"#;
-    import(&format!("{exported}{expired}")).ok();
+    ask(&group, "put c renewed").ok();
+    import(&format!("{exported}{expired}")).exits(0, "left out 1 key");
+    assert_eq!(ask(&group, "delete c").ok().stdout, "deleted 1 key\n");
     assert_eq!(entry(&group, "a")["expires_at"], END);
     assert_eq!(group.run(&["export", ""]).ok().stdout, exported);
     for (moment, words) in [("tomorrow", "`expires_at`"), ("9999-12-31T23:59:59-05:00", "9999")] {

@@ -207,7 +207,7 @@ async fn use_deadlines(process: &Process, client: &Client) {
     let mut dice = Dice::new(book.now().as_millis() as u64).fork(&host.to_string());
     loop {
         _ = DeadlineClient { book, host: *host, dice: &mut dice }.step(client).await;
-        sleep(HEARTBEAT * 2).await;
+        sleep(HEARTBEAT / 10).await;
     }
 }
 

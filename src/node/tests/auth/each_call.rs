@@ -196,7 +196,7 @@ fn the_table_has_every_request_and_every_command() {
         );
         assert!(!is_command || commands.contains(&number), "command {number} is missing");
     }
-    assert_eq!((methods.len(), commands.len()), (25, 14));
+    assert_eq!((methods.len(), commands.len()), (26, 15));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,7 +264,8 @@ async fn each_request_serves_exactly_its_callers_at_the_leader_and_at_a_follower
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_put_with_a_ttl_takes_a_new_lease_if_its_login_may_no_longer_use_the_shared_one() {
-    let mut it = Protected::prepared(1, policy()).await;
+    // Keys share leases only below the level of deadlines.
+    let mut it = Protected::prepared_with(1, policy(), |node| node.hold_format_level()).await;
     let (ann, hour) = (it.ann(0).await, Duration::from_secs(3600));
     ann.put("b/before", "").ttl(hour).await.unwrap();
     it.auth().enable().await.unwrap();

@@ -39,9 +39,17 @@ fn policy() -> Policy {
 impl Protected {
     /// Starts a group that has the policy and the password of `ann`, with authentication still off.
     async fn prepared(members: usize, policy: Policy) -> Self {
+        Self::prepared_with(members, policy, |builder| builder).await
+    }
+
+    async fn prepared_with(
+        members: usize,
+        policy: Policy,
+        option: fn(NodeBuilder) -> NodeBuilder,
+    ) -> Self {
         let authority = Authority::new();
         let tls = authority.as_new("member", &[MEMBER]).anonymous_clients();
-        let options = move |_, builder: NodeBuilder| builder.map_size(64 << 20).tls(tls.clone());
+        let options = move |_, builder| option(builder).map_size(64 << 20).tls(tls.clone());
         let it = Self { group: Group::start_with(members, options).await, authority };
         it.auth().apply(policy).await.unwrap();
         it.auth().set_password("ann", PASSWORD).await.unwrap();

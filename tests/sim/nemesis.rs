@@ -411,7 +411,10 @@ impl Nemesis {
             Fault::Wipe => {
                 // A member without its disk cannot return as the same member. So the others must still be a majority
                 // until it is replaced.
-                if can_spare_one(group) && group.setup.oldest != Some(victim) {
+                // An older version could not join a group whose level has risen.
+                let is_too_old =
+                    group.setup.oldest.is_none() && group.members[victim].level == OLDEST;
+                if can_spare_one(group) && group.setup.oldest != Some(victim) && !is_too_old {
                     let joins = self.dice.percent(60);
                     group.wipe(victim, joins);
                     self.ends.push((until, End::Restart(victim)));

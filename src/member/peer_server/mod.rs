@@ -281,7 +281,7 @@ impl PeerServer {
     fn clock(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let clocks: Vec<SharedClock> = read(body)?;
         if self.context.leader.current().leader == Some(from) {
-            self.context.clock.take_shared(&clocks);
+            self.context.clock.take_shared(&clocks, self.context.timing.heartbeat);
         }
         Ok(GroupClock::own_time().to_bytes())
     }

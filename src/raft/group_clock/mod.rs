@@ -167,11 +167,17 @@ impl GroupClock {
         self.known().table.to_shared(self.monotonic(Instant::now()))
     }
 
-    /// Takes over the leader's table. That of a leader before its first round is empty, and is ignored.
-    pub(crate) fn take_shared(&self, clocks: &[SharedClock]) {
+    /// Takes over the leader's table, unless it seems to be older than `age_max`. That of a leader
+    /// before its first round is empty, and is ignored too.
+    pub(crate) fn take_shared(&self, clocks: &[SharedClock], age_max: Duration) {
+        let table = ClockTable::from_shared(clocks, self.monotonic(Instant::now()));
+        // A table that a partition has held up would set all clocks back. If this member's clock has
+        // jumped instead, the next table knows that.
+        let age = table.shown_by(self.node).map_or(0, |shown| self.own_reading().lowest - shown);
+        let is_recent = i128::from(age) <= age_max.as_micros().cast_signed();
         let mut known = self.known();
-        if known.led.is_none() && !clocks.is_empty() {
-            known.table = ClockTable::from_shared(clocks, self.monotonic(Instant::now()));
+        if known.led.is_none() && !clocks.is_empty() && is_recent {
+            known.table = table;
         }
     }
 
@@ -182,5 +188,23 @@ impl GroupClock {
         let offset = if has_deadlines { known.table.majority_offset(voter_sets) } else { None };
         let is_voter = |node: &u64| voter_sets.iter().any(|voters| voters.contains(node));
         known.table.wrong_clocks(offset).filter(is_voter).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_table_that_arrives_late_is_ignored() {
+        let (leader, follower) = (GroupClock::new(1), GroupClock::new(2));
+        let reading = leader.reading(2, Instant::now(), GroupClock::own_time());
+        assert!(leader.end_round(1, &[reading], &[vec![1, 2]], &|_| true));
+        let shared = leader.to_shared();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        follower.take_shared(&shared, Duration::from_millis(1));
+        assert!(follower.to_shared().is_empty());
+        follower.take_shared(&shared, Duration::from_secs(3600));
+        assert_eq!(follower.to_shared().len(), 2);
     }
 }

@@ -342,8 +342,8 @@ UPGRADE_THREADS ?= 2
 # $(call upgrade_tests,COMMIT) runs the tests with the program of that release as the old one.
 upgrade_tests = OLD_MEMBER=$(CURDIR)/target/released/member-$1 \
 	cargo test --locked --workspace --test upgrade -- --ignored --nocapture --test-threads $(UPGRADE_THREADS)
-upgrade.rolling.build = tests/released/build $(RELEASED) && tests/released/build --writer $(RELEASED)
-upgrade.rolling.run = OLD_WRITER=$(CURDIR)/target/released/writer-$(RELEASED) \
+upgrade.rolling.build = tests/released/build $(RELEASED) && tests/released/build --expiring $(RELEASED)
+upgrade.rolling.run = OLD_EXPIRING=$(CURDIR)/target/released/expiring-$(RELEASED) \
 	$(call upgrade_tests,$(RELEASED)) --skip refusal::
 
 # The newest release whose format level this version refuses: 0.1.5.

@@ -1,9 +1,9 @@
-//! A member and a remote client that write keys with a time to live all the time. This file uses
-//! only what 0.2.0 has, so that `build --writer` can compile it with that release.
+//! A member and a remote client that write keys with a time to live all the time. This program uses
+//! only what 0.2.0 has, so that `build --expiring` can compile it with that release.
 //!
 //! ```text
-//! expiring NAME DIR ADDRESS OTHERS…     out: ready, and then one line for each order
-//! expiring-client NAME ADDRESSES…
+//! member NAME DIR ADDRESS OTHERS…     out: ready, and then one line for each order
+//! client NAME ADDRESSES…
 //!
 //! in: written     out: the number of its rounds of writes
 //!     stop             the same, after its last round
@@ -11,7 +11,11 @@
 //!     left KEY         the seconds until the key expires, or never
 //! ```
 
-use crate::{orders, say};
+#![allow(clippy::disallowed_methods, reason = "the threads of this program end with its process")]
+
+mod lines;
+
+use lines::{orders, say};
 use quorate::{Client, KeyRange, Map, Node};
 use std::time::Duration;
 use tokio::time::interval;
@@ -20,14 +24,28 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const TTL: Duration = Duration::from_secs(4);
 
-pub(crate) async fn run_member(name: &str, dir: &str, address: &str, members: &[&str]) -> Result {
+#[tokio::main]
+async fn main() {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let done = match arguments[..] {
+        ["member", name, dir, address, ..] => run_member(name, dir, address, &arguments[3..]).await,
+        ["client", name, ..] => run_client(name, &arguments[2..]).await,
+        _ => panic!("this program has no mode for {arguments:?}"),
+    };
+    if let Err(error) = done {
+        say(&format!("failed {error}"));
+    }
+}
+
+async fn run_member(name: &str, dir: &str, address: &str, members: &[&str]) -> Result {
     let node = Node::builder(dir).listen(address).form(members.iter().copied()).await?;
     node.ready().await?;
     serve(&node.client(), name).await?;
     Ok(node.shutdown().await?)
 }
 
-pub(crate) async fn run_client(name: &str, addresses: &[&str]) -> Result {
+async fn run_client(name: &str, addresses: &[&str]) -> Result {
     serve(&Client::connect(addresses.iter().copied()).await?, name).await
 }
 

@@ -19,7 +19,6 @@
 //! app …                                     the same with an `App`: see app.rs
 //! secure …, limited …                       a member and a client with certificates: see permissions.rs
 //! recipes …                                 a member that uses an election and a service: see recipes.rs
-//! expiring …, expiring-client …             writers of keys that expire: see expiring.rs
 //! work …                                    a member with jobs, shards and more: see work.rs
 //!
 //! in:   stop                           out:  began VERSION             the version of its key NAME
@@ -37,9 +36,9 @@ mod anchor;
 mod anchor_data;
 mod app;
 mod data;
-mod expiring;
 mod forms;
 mod level;
+mod lines;
 mod permissions;
 mod recipes;
 mod replica_data;
@@ -52,12 +51,12 @@ mod write_recovered;
 mod write_replicas;
 mod write_typed;
 
+use lines::{orders, say};
 use quorate::{Client, Event, KeyRange, Node, Result, Revision};
 use std::error::Error;
-use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 /// The time between two writes. It leaves the processors time for the other processes.
@@ -83,10 +82,6 @@ async fn main() {
             recipes::run_member(shared, dir, address, &arguments[3..]).await
         }
         ["work", _, dir, address, ..] => work::run_member(dir, address, &arguments[3..]).await,
-        ["expiring", name, dir, address, ..] => {
-            expiring::run_member(name, dir, address, &arguments[3..]).await
-        }
-        ["expiring-client", name, ..] => expiring::run_client(name, &arguments[2..]).await,
         ["write", dir] => write::write(Path::new(dir)).await,
         ["write-replicas", dir] => write_replicas::write(Path::new(dir)).await,
         ["rolled", shared, name, address] => {
@@ -114,14 +109,6 @@ async fn main() {
             say(&format!("failed {error}"));
             std::process::exit(1);
         }
-    }
-}
-
-fn say(line: &str) {
-    let mut out = std::io::stdout().lock();
-    // The pipe is closed when the test has ended. Then this process ends too.
-    if out.write_all(format!("{line}\n").as_bytes()).and_then(|()| out.flush()).is_err() {
-        std::process::exit(1);
     }
 }
 
@@ -194,21 +181,6 @@ async fn serve(client: &Client, name: &str, seen: &str) -> Result<(), Box<dyn Er
         Err(error) = report_events(client, seen.parse()?) => return Err(error.into()),
     }
     Ok(())
-}
-
-/// Reads the orders from standard input.
-fn orders() -> mpsc::Receiver<String> {
-    let (orders, received) = mpsc::channel(1);
-    std::thread::spawn(move || {
-        for order in std::io::stdin().lines().map_while(std::io::Result::ok) {
-            if orders.blocking_send(order).is_err() {
-                return;
-            }
-        }
-        // The test has ended, so this process ends too.
-        std::process::exit(1);
-    });
-    received
 }
 
 /// Writes the key `name` again and again. Each write returns the version before it, which shows whether another write

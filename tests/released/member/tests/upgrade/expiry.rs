@@ -1,4 +1,4 @@
-//! A rolling upgrade under writes with a time to live. `OLD_WRITER` names today's program, built with
+//! A rolling upgrade under writes with a time to live. `OLD_EXPIRING` names today's program, built with
 //! the library of the release.
 
 use crate::process::{NEW, Process, addresses, newest_level};
@@ -6,6 +6,8 @@ use quorate::{Client, KeyRange};
 use quorate_test_kit::wait_for;
 use std::process::Command;
 use std::time::Duration;
+
+const NEW_EXPIRING: &str = env!("CARGO_BIN_EXE_released-expiring");
 
 /// Waits until each process has made some more rounds of writes.
 fn let_write(processes: &mut [Process]) {
@@ -19,24 +21,24 @@ fn let_write(processes: &mut [Process]) {
 #[test]
 #[ignore = "`make upgrade` runs it"]
 fn no_key_becomes_permanent_and_an_old_client_keeps_a_deadline_in_its_edits() {
-    let old = std::env::var("OLD_WRITER").expect("`make upgrade` runs this");
+    let old = std::env::var("OLD_EXPIRING").expect("`make upgrade` runs this");
     let dir = tempfile::tempdir().unwrap();
     let addresses: [String; 3] = addresses();
     let member = |program: &str, at: usize| {
-        Process::member(program, ["expiring", &at.to_string()], dir.path(), &addresses, at)
+        Process::member(program, ["member", &at.to_string()], dir.path(), &addresses, at)
     };
     let remote = |program: &str, name| {
-        Process::start(Command::new(program).args(["expiring-client", name]).args(&addresses))
+        Process::start(Command::new(program).args(["client", name]).args(&addresses))
     };
     let mut members = Vec::from([0, 1, 2].map(|at| member(&old, at)));
     members.iter().for_each(|member| assert_eq!(member.line(), "ready"));
-    let mut clients = [remote(&old, "old"), remote(NEW, "new")];
+    let mut clients = [remote(&old, "old"), remote(NEW_EXPIRING, "new")];
     clients.iter().for_each(|client| assert_eq!(client.line(), "ready"));
     for at in 0..3 {
         let_write(&mut members);
         let_write(&mut clients);
         drop(members.remove(at));
-        members.insert(at, member(NEW, at));
+        members.insert(at, member(NEW_EXPIRING, at));
         assert_eq!(members[at].line(), "ready");
     }
 

@@ -18,7 +18,7 @@ mod lines;
 use lines::{orders, say};
 use quorate::{Client, KeyRange, Map, Node};
 use std::time::Duration;
-use tokio::time::interval;
+use tokio::time::sleep;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -73,14 +73,13 @@ async fn write_and_obey(client: &Client, name: &str) -> Result {
     let load = client.map::<u32>("load/").ttl(TTL);
     let numbers = client.map::<u32>("");
     let mut orders = orders();
-    let mut ticks = interval(Duration::from_millis(20));
     let mut written = 0;
     let mut is_stopped = false;
     loop {
-        ticks.tick().await;
+        sleep(Duration::from_millis(20)).await;
         if !is_stopped {
             load.put(&format!("{name}/{}/{written}", std::process::id()), &0).await?;
-            load.update("shared", |count| Some(count.unwrap_or(0) + 1)).await?;
+            load.update(&format!("{name}/count"), |count| Some(count.unwrap_or(0) + 1)).await?;
             client.transact(async |tx| load.put_in(tx, &format!("{name}/last"), &written)).await?;
             written += 1;
         }

@@ -34,7 +34,7 @@ fn read_key(key: &[u8]) {
         assert_eq!(tables::position_key(at), key);
     }
     if let Some((lifetime, user_key)) = tables::parse_attachment_key(key) {
-        assert_eq!(tables::attachment_key(lifetime, user_key).unwrap(), key);
+        assert_eq!(tables::attachment_key(lifetime, user_key).as_deref(), Some(key));
     }
     if let Some(lease) = tables::parse_lease_key(key) {
         assert_eq!(tables::lease_key(lease), key);
